@@ -7,7 +7,7 @@
 # Leave out `,meshproof/disruption!=true` where you want to run disruptive checks (`--allow-disruption`).
 #
 # The suites then use a token of the ServiceAccount meshproof/verifier; docs/attach.md shows how to make the kubeconfig.
-# A test keeps these rules equal to those that the code uses (probes/permissions.py). Nothing here reads a Secret. Only the
+# A test keeps these rules equal to those that the code uses (probes/runtime/permissions.py). Nothing here reads a Secret. Only the
 # rights for disruption write outside the namespace meshproof.
 #
 # If Calico was installed from manifests and not by its operator, calico-node runs in kube-system:

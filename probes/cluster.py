@@ -22,10 +22,10 @@ import urllib3
 import websocket
 from tenacity import Retrying, retry_if_exception, stop_after_attempt, wait_random_exponential
 
-from analysis.fleet import ClusterHandle
+from analysis.core.fleet import ClusterHandle
 from kube import config
 from kube.client import STATUS, STDERR, STDIN, STDOUT, Client, status_message
-from probes.errors import ApiError, DeadlineExceeded, ExecFailed, KubeconfigError, PodGone
+from probes.runtime.errors import ApiError, DeadlineExceeded, ExecFailed, KubeconfigError, PodGone
 
 R = TypeVar("R")
 

@@ -13,16 +13,16 @@ from collections.abc import Callable, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from analysis.nearest import did_you_mean
+from analysis.core.suggestions import did_you_mean
 from provision.errors import ProvisionError
 from provision.provider import DEFAULT_LAB_PROFILE, LAB, LAB_PROFILES, STAGES
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from provision.lab.entry import Entry, LabPod
-    from provision.lab.state import Lab
-    from provision.lab.topology import LabTopology
+    from lab.entry import Entry, LabPod
+    from lab.state import Lab
+    from lab.topology import LabTopology
 
 USAGE_EXIT_CODE = ProvisionError.exit_code
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
@@ -133,12 +133,12 @@ def up(options: argparse.Namespace) -> int:
 
 
 def _lab_up(options: argparse.Namespace) -> int:
-    from provision.lab import state
-    from provision.lab.host import COCKROACH_VARIABLE, COREDNS_VARIABLE, IMAGES_VARIABLE
-    from provision.lab.kube.real.assets import find_assets
-    from provision.lab.kubeadm.settings import Until
-    from provision.lab.launcher import await_stage, launch, let_live
-    from provision.lab.stages import Stage
+    from lab import state
+    from lab.host import COCKROACH_VARIABLE, COREDNS_VARIABLE, IMAGES_VARIABLE
+    from lab.kube.real.assets import find_assets
+    from lab.kubeadm.settings import Until
+    from lab.launcher import await_stage, launch, let_live
+    from lab.stages import Stage
 
     began = time.monotonic()
     if options.cockroach is not None:
@@ -181,7 +181,7 @@ def down(options: argparse.Namespace) -> int:
 
         print(commands.down(options.name))
         return 0
-    from provision.lab import state
+    from lab import state
 
     state.remove(state.find_lab(options.name))
     return 0
@@ -191,7 +191,7 @@ def addons(options: argparse.Namespace) -> int:
     """Install the add-ons in clusters that exist."""
     from pathlib import Path
 
-    from analysis.fleet import ClusterHandle
+    from analysis.core.fleet import ClusterHandle
     from provision.addons.stage import install_addons, selected_addons, with_database_access
     from provision.environment.file import load_environment
     from provision.steps import StepRunner
@@ -247,7 +247,7 @@ def _region_file(text: str) -> tuple[str, str]:
 
 def list_labs(options: argparse.Namespace) -> int:
     """Say which labs there are, and which environments have an outage."""
-    from provision.lab import state
+    from lab import state
     from provision.outages.journal import journals
 
     labs = state.all_labs()
@@ -276,7 +276,7 @@ def status(options: argparse.Namespace) -> int:
 
         print(commands.status(options.name, as_json=options.json))
         return 0
-    from provision.lab import state
+    from lab import state
 
     lab = state.find_lab(options.name)
     description = _description(lab)
@@ -297,8 +297,8 @@ def status(options: argparse.Namespace) -> int:
 
 def execute(options: argparse.Namespace) -> int:
     """Become the command, run at a place of the lab: streams, signals and exit code are its own."""
-    from provision.lab import state
-    from provision.lab.entry import Entry, environment
+    from lab import state
+    from lab.entry import Entry, environment
 
     command = options.command[1:] if options.command[:1] == ["--"] else options.command
     if not command:
@@ -314,16 +314,16 @@ def execute(options: argparse.Namespace) -> int:
 
 def shell(options: argparse.Namespace) -> int:
     """Open a shell at a place of the lab."""
-    from provision.lab import state
-    from provision.lab.entry import Entry, environment
+    from lab import state
+    from lab.entry import Entry, environment
 
     argv = Entry(state.find_lab(options.name)).command(options.place, ["bash", "--norc", "-i"])
     os.execvpe(argv[0], argv, {**environment(), "PS1": f"{options.name} {options.place} # "})  # noqa: S606
 
 
 def _topology(options: argparse.Namespace) -> LabTopology:
-    from provision.lab.host import database_engine
-    from provision.lab.topology import TOPOLOGIES, DatabaseTimers, PolicyPeers, Timers
+    from lab.host import database_engine
+    from lab.topology import TOPOLOGIES, DatabaseTimers, PolicyPeers, Timers
 
     kind, colon, profile = options.environment.partition(":")
     profile = profile if colon else DEFAULT_LAB_PROFILE
@@ -388,7 +388,7 @@ def _summary(lab: Lab) -> dict[str, str]:
 
 
 def _description(lab: Lab) -> dict[str, Any]:
-    from provision.lab.entry import Entry
+    from lab.entry import Entry
 
     entry, stage = Entry(lab), lab.stage
     regions = {}

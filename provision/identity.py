@@ -13,8 +13,8 @@ from typing import Any, cast
 from urllib3 import BaseHTTPResponse
 from urllib3.exceptions import HTTPError, SSLError
 
-from analysis.fleet import ClusterHandle
-from analysis.plan import Cni
+from analysis.core.fleet import ClusterHandle
+from analysis.core.plan import Cni
 from kube.client import Client, status_message
 from kube.config import KubeconfigError
 from provision.errors import CompoundError, ProvisionError, UnreachableError

@@ -10,8 +10,8 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
-from analysis.fleet import ClusterHandle
-from analysis.plan import Cni
+from analysis.core.fleet import ClusterHandle
+from analysis.core.plan import Cni
 from provision.addons.stage import check_addons, check_node_counts, install_addons, required_tools, with_database_access
 from provision.bootstrap.cluster import bootstrap, validate
 from provision.bootstrap.spec import ClusterSpec, Host

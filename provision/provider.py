@@ -8,10 +8,10 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol, cast
 
-from analysis.fleet import Capability, Fleet, OutageMode
-from analysis.nearest import did_you_mean
+from analysis.core.fleet import Capability, Fleet, OutageMode
+from analysis.core.suggestions import did_you_mean
+from lab.topology import AWS_CALICO, TOPOLOGIES
 from provision.errors import EnvironmentSpecError, ProvisionError
-from provision.lab.topology import AWS_CALICO, TOPOLOGIES
 
 if TYPE_CHECKING:
     from analysis.facts import Networks

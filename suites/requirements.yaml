@@ -4,7 +4,7 @@
 #   level: should                  a recommendation
 #   cni: [calico, cilium]          the CNIs that it applies to
 #   cloud: azure                   the cloud that it applies to
-#   needs: [node-probes]           what the environment must allow before it can be verified (analysis.fleet.Capability)
+#   needs: [node-probes]           what the environment must allow before it can be verified (analysis.core.fleet.Capability)
 # Severity says what a violation costs: blocker (the mesh does not work), critical (it works in part or by luck),
 # normal, minor.
 

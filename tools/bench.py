@@ -34,10 +34,10 @@ from rich.console import Console
 from rich.status import Status
 
 from analysis.policy.model import Engine
-from probes.errors import ProbeError
+from lab import state
+from lab.topology import AWS_CALICO, SIMULATED
+from probes.runtime.errors import ProbeError
 from provision.errors import ProvisionError
-from provision.lab import state
-from provision.lab.topology import AWS_CALICO, SIMULATED
 
 RATE_PROBES = 4400
 """Probes of each agent when the rate is measured: so many that starting the agents hardly counts."""

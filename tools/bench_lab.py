@@ -18,19 +18,19 @@ from typing import Any
 ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 
-from analysis.fleet import Capability, Fleet  # noqa: E402 - the path must be set first
+from analysis.core.fleet import Capability, Fleet  # noqa: E402 - the path must be set first
 from fixtures.facts import FactStore, Family  # noqa: E402
 from fixtures.serial import to_json  # noqa: E402
-from probes.client import Operation, column, run_agent  # noqa: E402
+from lab import launcher, state  # noqa: E402
+from lab.stages import Stage  # noqa: E402
+from lab.topology import TOPOLOGIES  # noqa: E402
 from probes.cluster import Cluster  # noqa: E402
-from probes.deploy import ProbePod, ProbeSet, deploy  # noqa: E402
-from probes.errors import ProbeError  # noqa: E402
-from probes.mesh import Mesh  # noqa: E402
 from probes.observers import observe  # noqa: E402
+from probes.runtime.agent_client import Operation, column, run_agent  # noqa: E402
+from probes.runtime.deploy import ProbePod, ProbeSet, deploy  # noqa: E402
+from probes.runtime.errors import ProbeError  # noqa: E402
+from probes.runtime.mesh import Mesh  # noqa: E402
 from provision.environment.file import load_environment  # noqa: E402
-from provision.lab import launcher, state  # noqa: E402
-from provision.lab.stages import Stage  # noqa: E402
-from provision.lab.topology import TOPOLOGIES  # noqa: E402
 from provision.provider import NoProgress  # noqa: E402
 from provision.providers.lab import LabProvider  # noqa: E402
 

@@ -18,8 +18,8 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from analysis.policy.dead import dead_rules_of_calico
-from analysis.policy.dead_union import dead_rules_of_union
+from analysis.policy.calico.dead_rules import dead_rules_of_calico
+from analysis.policy.dead_rules import dead_rules_of_union
 from analysis.policy.model import (
     DeadRule,
     Endpoint,

@@ -15,13 +15,26 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, TypeAlias
 
-from analysis.verdict import Outcome
+from analysis.core.verdict import Outcome
 from fixtures.run import write_json, write_text
-from provision.faults import Fault
+from lab.faults.model import Fault
 
 ROOT = Path(__file__).resolve().parent.parent
 
-CODE = ("analysis", "fixtures", "kube", "probes", "provision", "suites", "tools", "conftest.py", "pyproject.toml")
+CODE = (
+    "analysis",
+    "fixtures",
+    "kube",
+    "lab",
+    "reporting",
+    "scenarios",
+    "probes",
+    "provision",
+    "suites",
+    "tools",
+    "conftest.py",
+    "pyproject.toml",
+)
 """What a trial's outcome depends on, below the project's folder."""
 
 Kind: TypeAlias = tuple[str, bool]

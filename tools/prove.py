@@ -39,14 +39,14 @@ from zlib import crc32
 ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 
-from analysis.verdict import Outcome  # noqa: E402 - the path must be set first
-from provision.faults import Fault, FaultError, Planted  # noqa: E402
-from provision.lab import launcher, state  # noqa: E402
-from provision.lab.control import LabControl, wait_for  # noqa: E402
-from provision.lab.database.condition import missing_of_database  # noqa: E402
-from provision.lab.faults import CATALOGUES  # noqa: E402
-from provision.lab.stages import Stage  # noqa: E402
-from provision.lab.topology import TOPOLOGIES  # noqa: E402
+from analysis.core.verdict import Outcome  # noqa: E402 - the path must be set first
+from lab import launcher, state  # noqa: E402
+from lab.control import LabControl, wait_for  # noqa: E402
+from lab.database.health import missing_of_database  # noqa: E402
+from lab.faults import CATALOGUES  # noqa: E402
+from lab.faults.model import Fault, FaultError, Planted  # noqa: E402
+from lab.stages import Stage  # noqa: E402
+from lab.topology import TOPOLOGIES  # noqa: E402
 from provision.provider import NoProgress  # noqa: E402
 from tools.calm import left_out  # noqa: E402
 from tools.proof import Catalogues, Kind, Past, Record, Trial, read, revision_of  # noqa: E402

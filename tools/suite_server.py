@@ -161,7 +161,7 @@ def _prepare() -> None:
         for module in pkgutil.walk_packages(package.__path__, f"{name}."):
             if not module.name.endswith("__main__"):
                 importlib.import_module(module.name)
-    from probes.client import agent_program
+    from probes.runtime.agent_client import agent_program
 
     agent_program()
 

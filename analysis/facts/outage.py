@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import Enum
 
+from analysis.core.fleet import OutageMode
 from analysis.facts.gap import Gap
 from analysis.facts.workloads import DatabasePod
-from analysis.fleet import OutageMode
 from analysis.history.operation import Operation
 
 

@@ -214,7 +214,7 @@ class AgentHealth:
 
 @dataclass(frozen=True)
 class Sampling:
-    """Which pairs of pods were to be probed where all of them were too many (`analysis.sampling`).
+    """Which pairs of pods were to be probed where all of them were too many (`analysis.reachability.sampling`).
 
     Attributes:
         seed: what the sample was drawn from: with it and the endpoints, anybody can draw it again.

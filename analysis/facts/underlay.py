@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address
 
+from analysis.core.fleet import Stand
 from analysis.facts.gap import Gap
 from analysis.facts.reachability import Endpoint, ProbeOutcome, ProbeProtocol
-from analysis.fleet import Stand
 
 
 @dataclass(frozen=True)

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum
 
+from analysis.core.formatting import count, listed
 from analysis.history.operation import Operation
-from analysis.words import count, listed
 
 
 class Kind(str, Enum):

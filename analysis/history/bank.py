@@ -13,9 +13,9 @@ from itertools import permutations
 from operator import attrgetter
 
 from analysis.history.anomaly import Anomaly, Kind, anomaly, numbers
-from analysis.history.chains import Chain, chains
-from analysis.history.finals import agree_at_last
+from analysis.history.final_reads import agree_at_last
 from analysis.history.operation import BANK_ACCOUNTS, BANK_BALANCE, Act, Operation, Result
+from analysis.history.retries import Chain, chains
 from analysis.history.transfers import SEARCHED, Transfer, apply, reachable
 
 OPENING = (BANK_BALANCE,) * BANK_ACCOUNTS

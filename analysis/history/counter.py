@@ -11,8 +11,8 @@ from collections.abc import Iterator, Sequence
 from operator import attrgetter
 
 from analysis.history.anomaly import Anomaly, Kind, anomaly, numbers
-from analysis.history.chains import Chain, chains
 from analysis.history.operation import Act, Operation, Result
+from analysis.history.retries import Chain, chains
 
 
 def check_counter(key: str, operations: Sequence[Operation], finals: Sequence[Operation]) -> list[Anomaly]:

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from operator import attrgetter
 
 from analysis.history.anomaly import Anomaly, Kind, anomaly, numbers, things
-from analysis.history.finals import agree_at_last
+from analysis.history.final_reads import agree_at_last
 from analysis.history.operation import Act, Operation, Result
 
 

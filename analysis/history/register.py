@@ -6,10 +6,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from operator import attrgetter
 
+from analysis.core.formatting import listed
 from analysis.history.anomaly import Anomaly, Kind, anomaly
 from analysis.history.linearizable import TooMuchError, Value, first_unexplained, observed
 from analysis.history.operation import Act, Operation, Result
-from analysis.words import listed
 
 _FEW = 60
 """A window of so many operations is thinned out one by one, to show only those that contradict each other."""

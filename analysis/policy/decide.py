@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from analysis.policy.calico import CalicoEngine
-from analysis.policy.cilium import CiliumEngine
-from analysis.policy.dead import dead_rules_of_calico
-from analysis.policy.dead_union import dead_rules_of_union
-from analysis.policy.kubernetes import KubernetesEngine
+from analysis.policy.calico.dead_rules import dead_rules_of_calico
+from analysis.policy.calico.evaluation import CalicoEngine
+from analysis.policy.cilium.evaluation import CiliumEngine
+from analysis.policy.dead_rules import dead_rules_of_union
+from analysis.policy.kubernetes.network_policy import KubernetesEngine
 from analysis.policy.model import DeadRule, Decision, Direction, EndDecision, Engine, Flow, World
 from analysis.policy.unmodelled import unmodelled_kinds
 

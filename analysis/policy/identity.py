@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from analysis.policy.label_selector import Operator, Selector, exists, read_selector
 from analysis.policy.model import Endpoint, EndpointKind, World
+from analysis.policy.selectors.label_selector import Operator, Selector, exists, read_selector
 
 NAMESPACE = "io.kubernetes.pod.namespace"
 NAMESPACE_LABELS = "io.cilium.k8s.namespace.labels."

@@ -12,8 +12,8 @@ from dataclasses import dataclass, replace
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Any
 
+from analysis.core.plan import Cni, Plan
 from analysis.facts import NamedService, Policies, PolicyEndpoint
-from analysis.plan import Cni, Plan
 from analysis.policy.model import (
     CidrGroup,
     Endpoint,

@@ -11,8 +11,9 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address
 from typing import Any
 
-from analysis.policy.dead import dead_rules_of_calico
-from analysis.policy.effects import DNS_LABEL, DnsEffect, Effects, effects_of
+from analysis.core.formatting import count
+from analysis.policy.calico.dead_rules import dead_rules_of_calico
+from analysis.policy.calico.effects import DNS_LABEL, DnsEffect, Effects, effects_of
 from analysis.policy.model import (
     DeadRule,
     Endpoint,
@@ -24,7 +25,6 @@ from analysis.policy.model import (
     Protocol,
     World,
 )
-from analysis.words import count
 
 REGIONS = ("us-east-1", "us-east-2", "us-west-1")
 SAMPLE_REGION = REGIONS[0]

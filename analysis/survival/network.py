@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import Enum
 
+from analysis.core.formatting import count
 from analysis.facts.outage import Moment, Outage
-from analysis.words import count
 
 
 class Fact(str, Enum):

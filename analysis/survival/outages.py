@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 
+from analysis.core.fleet import OutageMode
+from analysis.core.formatting import count, gap_findings, listed
+from analysis.core.plan import Plan
+from analysis.core.verdict import Finding, Outcome, Verdict, conclude
 from analysis.facts.outage import Moment, Outage
-from analysis.fleet import OutageMode
-from analysis.plan import Plan
-from analysis.survival.service import ENOUGH, Service, remark
-from analysis.verdict import Finding, Outcome, Verdict, conclude
-from analysis.words import count, gap_findings, listed
+from analysis.survival.availability import ENOUGH, Service, remark
 
 MOMENTS = (Moment.STEADY, Moment.BEGUN, Moment.EFFECTIVE, Moment.HEALING, Moment.HEALED, Moment.ENDED)
 """Without these, nothing can be said of an outage. That the database becomes whole again is a judge's matter."""

@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+from analysis.core.fleet import OutageMode
+from analysis.core.formatting import count, gap_findings, listed, qualified
+from analysis.core.plan import Plan
+from analysis.core.verdict import Finding, Verdict
 from analysis.facts.outage import Moment, Outage
-from analysis.fleet import OutageMode
 from analysis.history.anomaly import Anomaly, Kind
 from analysis.history.check import check
 from analysis.history.operation import READS, Act, Operation, Result
-from analysis.plan import Plan
+from analysis.survival.availability import ENOUGH, Work, operations_of, service
 from analysis.survival.outages import known_of, of_modes, surviving, told, unknown_of
-from analysis.survival.service import ENOUGH, Work, operations_of, service
-from analysis.verdict import Finding, Verdict
-from analysis.words import count, gap_findings, listed, qualified
 
 LOSSES = (OutageMode.PODS, OutageMode.ISOLATION, OutageMode.POWER, OutageMode.ONE_WAY, OutageMode.HANG)
 """Modes that take a region away from the database."""

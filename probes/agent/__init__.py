@@ -3,9 +3,10 @@ r"""The agent: the one program that runs inside probe pods, sent over exec, gone
 It reads a plan and writes one result. Standard library only, Python 3.8 or later, no file is written, no privilege
 is needed but for ICMP where the pod's `ping_group_range` does not allow it. What it measures it never judges.
 
-How it is started: `python3 -I -S -c BOOT` (probes/client.py) with this program on standard input, then the plan, JSON,
+How it is started: `python3 -I -S -c BOOT` (probes/runtime/agent_client.py) with this program on standard input, then
+the plan, JSON,
 behind its length and a newline (lengths rather than end of file, because exec before v5 cannot close standard input).
-What is sent is one text, which probes/agent_bundle.py makes of these modules: so they import each other by
+What is sent is one text, which probes/runtime/agent_bundle.py makes of these modules: so they import each other by
 `from probes.agent.<module> import <name>` alone, at their beginning, and no two of them define the same name.
 The result is the last `\x1eRESULT <length> <ASCII JSON>` on standard output. Exit status 0 says that there is one.
 

@@ -6,9 +6,9 @@ import struct
 from typing import Any
 
 from probes.agent.datagrams import DatagramBatch
-from probes.agent.dialogues import Dialogue
 from probes.agent.dns_messages import dns_question, read_answer
 from probes.agent.outcomes import INCONCLUSIVE, OPEN
+from probes.agent.protocols import Dialogue
 
 
 class DnsOverTcp(Dialogue):

@@ -7,8 +7,8 @@ import errno
 import time
 from typing import Any
 
+from probes.agent.background import Standing, ask_standing, start
 from probes.agent.sockets import BUFFER, Socket
-from probes.agent.standing import Standing, ask_standing, start
 
 BACKLOG = 4096
 ECHOED = 512  # no answer of a listener is larger than what it fits into

@@ -9,11 +9,11 @@ from typing import Any
 
 from probes.agent.batch import Batch, Loop
 from probes.agent.datagrams import DatagramBatch
-from probes.agent.dialogues import Greeting
 from probes.agent.icmp import IcmpBatch
 from probes.agent.linux import IP_MTU_DISCOVER, IP_PMTUDISC_DO, IP_PMTUDISC_PROBE
 from probes.agent.netlink import RTM_GETLINK, dump, parse_link, parse_route, route_to
 from probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN, REFUSED, Notice
+from probes.agent.protocols import Greeting
 from probes.agent.sockets import Socket
 from probes.agent.tcp import TcpBatch
 from probes.agent.udp import UdpBatch

@@ -6,9 +6,9 @@ import time
 from typing import Any
 
 from probes.agent.batch import Batch, Loop
-from probes.agent.dialogues import Greeting, Knock, Line
 from probes.agent.dns_probes import DnsBatch, DnsOverTcp
 from probes.agent.icmp import IcmpBatch
+from probes.agent.protocols import Greeting, Knock, Line
 from probes.agent.sctp import SctpBatch
 from probes.agent.tcp import TcpBatch
 from probes.agent.udp import UdpBatch, UdpFragments

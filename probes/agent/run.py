@@ -6,24 +6,24 @@ import resource
 import time
 from typing import TYPE_CHECKING, Any, BinaryIO
 
+from probes.agent.authentication import enter
 from probes.agent.batch import Loop
+from probes.agent.capture import capture, send
 from probes.agent.clocks import clock
 from probes.agent.codec import from_json, to_json
-from probes.agent.doors import account, doors
-from probes.agent.entrances import enter
 from probes.agent.listeners import counters, listen, marked, stop
+from probes.agent.monitor import hold, watch
 from probes.agent.mtu import mtu
-from probes.agent.names import dns, resolve
 from probes.agent.netlink import kernel
 from probes.agent.outcomes import OPEN
+from probes.agent.port_listeners import account, doors
+from probes.agent.port_scan import sweep
 from probes.agent.probing import make_batch, probe
-from probes.agent.rounds import hold, watch
-from probes.agent.settings import read
+from probes.agent.resolver import dns, resolve
 from probes.agent.sockets import CONTROL_TIMEOUT
-from probes.agent.sweeping import sweep
+from probes.agent.sysctl import read
 from probes.agent.tls import tls
 from probes.agent.transfer import transfer
-from probes.agent.wire import capture, send
 
 if TYPE_CHECKING:
     import signal

@@ -10,9 +10,9 @@ import time
 from typing import Any
 
 from probes.agent.batch import Batch, Loop
-from probes.agent.dialogues import Dialogue
 from probes.agent.linux import IP_RECVERR, RESET_ON_CLOSE
 from probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN, outcome_of_errno, outcome_of_notice, read_notice
+from probes.agent.protocols import Dialogue
 from probes.agent.sockets import Socket
 
 DIALOGUE = 1 << 11  # most is said in fewer bytes, and the buffer is made anew for each probe

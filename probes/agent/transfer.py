@@ -8,8 +8,8 @@ import struct
 import time
 from typing import Any
 
-from probes.agent.dialogues import check_greeting
 from probes.agent.outcomes import OPEN
+from probes.agent.protocols import check_greeting
 from probes.agent.sockets import CONTROL_TIMEOUT, Socket, connect
 
 PROGRESS_TICK = 0.02  # seconds; the kernel says nothing when a segment is confirmed, so it is asked

@@ -7,8 +7,8 @@ from typing import Any
 
 from probes.agent.batch import Loop
 from probes.agent.datagrams import TOKEN, DatagramBatch
-from probes.agent.dialogues import check_greeting
 from probes.agent.linux import IP_MTU_DISCOVER, IP_PMTUDISC_DONT
+from probes.agent.protocols import check_greeting
 
 
 class UdpBatch(DatagramBatch):

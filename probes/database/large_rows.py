@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import timedelta
 
 from analysis.facts import Crossing
-from probes.database.port import DatabaseError
+from probes.database.interface import DatabaseError
 from probes.database.session import SqlSession
 
 SIZE = 4 << 20

@@ -19,11 +19,11 @@ from psycopg.abc import PQGen
 from psycopg.conninfo import make_conninfo
 from psycopg.pq import TransactionStatus
 
-from analysis.fleet import DatabaseAccess
+from analysis.core.fleet import DatabaseAccess
 from analysis.history.operation import READS, Act, Result
 from analysis.history.outcome import Phase, Problem, result_of
 from kube.redaction import register
-from probes.database.port import Answer, DatabaseError, SessionError
+from probes.database.interface import Answer, DatabaseError, SessionError
 from probes.database.workload import BEGIN, COMMIT, ROLLBACK, Rows, Script, Statement, script
 
 T = TypeVar("T")

@@ -9,9 +9,9 @@ from functools import partial
 from uuid import UUID, uuid4
 
 from analysis.facts import Crossing
-from probes.database.port import DatabaseError
+from probes.database.concurrency import at_once
+from probes.database.interface import DatabaseError
 from probes.database.session import SqlSession
-from probes.database.together import at_once
 
 TABLE, COLUMNS = "crossings", "id uuid PRIMARY KEY"
 WITHIN = timedelta(seconds=5)

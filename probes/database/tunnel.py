@@ -20,13 +20,13 @@ from typing import Any
 
 import websocket
 
-from analysis.dns import zone_of
+from analysis.dns.config import zone_of
 from kube.client import STATUS, STDERR, STDIN, STDOUT
 from probes.cluster import exit_code
 from probes.database.relay import DATA, END, FRAME, OPEN
-from probes.deploy import ProbePod, ProbeSet
-from probes.errors import ExecFailed, ProbeError
-from probes.mesh import Mesh
+from probes.runtime.deploy import ProbePod, ProbeSet
+from probes.runtime.errors import ExecFailed, ProbeError
+from probes.runtime.mesh import Mesh
 
 LOOPBACK = "127.0.0.1"
 CHUNK = 1 << 15

@@ -11,26 +11,26 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any
 
+from analysis.core.plan import Cni
 from analysis.facts import Addressing, Components, Federation, Forwarding, MeshConfiguration, Routing
-from analysis.plan import Cni
-from probes.deploy import ProbeSet
-from probes.mesh import Mesh
 from probes.observers import calico, cilium, native
-from probes.observers.database import observe_database
-from probes.observers.database_workloads import observe_database_workloads
-from probes.observers.dns import observe_dns
-from probes.observers.enforcement import observe_enforcement
+from probes.observers.control_plane.global_service import Kind
+from probes.observers.dns.resolution import observe_dns
+from probes.observers.formation.database import observe_database
+from probes.observers.formation.workloads import observe_database_workloads
 from probes.observers.inventory import observe_inventory
-from probes.observers.mtu import observe_mtu
+from probes.observers.mtu.encapsulation import observe_wire
+from probes.observers.mtu.path_mtu import observe_mtu
 from probes.observers.observer import Observer
-from probes.observers.paths import observe_paths
-from probes.observers.policies import observe_policies
-from probes.observers.quality import observe_quality
-from probes.observers.reachability import observe_reachability
-from probes.observers.tls import observe_tls
-from probes.observers.underlay import observe_underlay
-from probes.observers.wire import observe_wire
-from probes.spanning import Kind
+from probes.observers.policy.enforcement import observe_enforcement
+from probes.observers.policy.objects import observe_policies
+from probes.observers.reachability.matrix import observe_reachability
+from probes.observers.reachability.paths import observe_paths
+from probes.observers.reachability.performance import observe_quality
+from probes.observers.tls.observer import observe_tls
+from probes.observers.underlay.nodes import observe_underlay
+from probes.runtime.deploy import ProbeSet
+from probes.runtime.mesh import Mesh
 
 COMMON: Mapping[str, Observer] = MappingProxyType(
     {

@@ -7,12 +7,12 @@ from ipaddress import IPv4Address
 from math import ceil
 
 from analysis.facts import Gap, Inventory, Node, Pod, Service
-from probes.balancers import balancer_addresses
 from probes.cluster import Cluster, KubeObject
-from probes.deploy import OWNED, RUN, ProbeSet, expired, ipv4_of, is_ready
-from probes.errors import ProbeError
-from probes.mesh import Mesh
+from probes.observers.load_balancers import balancer_addresses
 from probes.quantity import parse_quantity
+from probes.runtime.deploy import OWNED, RUN, ProbeSet, expired, ipv4_of, is_ready
+from probes.runtime.errors import ProbeError
+from probes.runtime.mesh import Mesh
 
 COLLECTIONS = ("nodes", "pods", "services")
 FINISHED = ("Succeeded", "Failed")

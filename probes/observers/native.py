@@ -8,16 +8,16 @@ from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import IPv4Network
 from types import MappingProxyType
 
+from analysis.core.plan import RegionPlan
 from analysis.facts import Addressing, Block, ClusterIdentity, Components, Datapath, Gap, Link, MeshConfiguration, Pool
-from analysis.plan import RegionPlan
 from probes.cluster import Cluster, KubeObject
-from probes.deploy import ProbeSet
-from probes.errors import ProbeError
-from probes.mesh import Mesh
-from probes.observers.dns import observe_forwards
+from probes.observers.dns.resolution import observe_forwards
 from probes.observers.inventory import FINISHED, read_pod
-from probes.observers.kernel import observe_kernels
 from probes.observers.observer import Observer, joined
+from probes.observers.routing.kernel import observe_kernels
+from probes.runtime.deploy import ProbeSet
+from probes.runtime.errors import ProbeError
+from probes.runtime.mesh import Mesh
 
 OVERLAY_DEVICE = re.compile(r"flannel[.-]|cilium_(vxlan|geneve)$|vxlan\.calico$|weave|genev_sys_")
 TUNNEL_KINDS = ("vxlan", "geneve", "ipip")

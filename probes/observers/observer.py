@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import fields
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
-from probes.deploy import ProbeSet
-from probes.mesh import Mesh
+from probes.runtime.deploy import ProbeSet
+from probes.runtime.mesh import Mesh
 
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from ipaddress import IPv4Address
 
-from analysis.plan import Plan, RegionPlan
+from analysis.core.plan import Plan, RegionPlan
 from provision.addons.cluster import Chart, Cluster, ClusterNode, Installation
 from provision.addons.credentials import BGP_PASSWORD
 from provision.addons.manifests import Manifest, grant, manifest, secret

@@ -10,8 +10,8 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any
 
-from analysis.fleet import ClusterHandle
-from analysis.plan import Plan, RegionPlan
+from analysis.core.fleet import ClusterHandle
+from analysis.core.plan import Plan, RegionPlan
 from kube.config import kubeconfig_flag
 from provision.addons.manifests import Manifest
 from provision.environment.sections.addons import AddonSettings, ChartName

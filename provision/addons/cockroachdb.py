@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from analysis.members import database_of
-from analysis.plan import CLIENT, DATABASE, DatabasePlan, Plan, RegionPlan
+from analysis.core.plan import CLIENT, DATABASE, DatabasePlan, Plan, RegionPlan
+from analysis.formation.members import database_of
 from provision.addons.cluster import Chart, Cluster, ClusterNode
 from provision.addons.credentials import DATABASE_CA, ROOT_CERTIFICATE, key_of, node_certificate
 from provision.addons.manifests import Manifest, deployment, manifest, secret

@@ -6,9 +6,9 @@ import hashlib
 import json
 import re
 
-from analysis.dns import zone_of
-from analysis.members import database_of
-from analysis.plan import RegionPlan
+from analysis.core.plan import RegionPlan
+from analysis.dns.config import zone_of
+from analysis.formation.members import database_of
 from provision.addons.cluster import Cluster, Installation
 from provision.addons.manifests import Manifest, manifest
 from provision.errors import ProvisionError

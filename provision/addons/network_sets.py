@@ -10,7 +10,7 @@ import json
 import re
 from dataclasses import replace
 
-from analysis.plan import Plan, PolicyRole, RegionPlan
+from analysis.core.plan import Plan, PolicyRole, RegionPlan
 from provision.addons import calico
 from provision.addons.cluster import Cluster
 from provision.addons.manifests import Manifest, deployment, grant, manifest, secret

@@ -12,9 +12,9 @@ from typing import TypeVar
 
 from pydantic import TypeAdapter
 
-from analysis.fleet import ClusterHandle
-from analysis.members import database_of
-from analysis.plan import Cni, DatabasePlan, Encapsulation, RegionPlan
+from analysis.core.fleet import ClusterHandle
+from analysis.core.plan import Cni, DatabasePlan, Encapsulation, RegionPlan
+from analysis.formation.members import database_of
 from provision.addons import calico, cilium, cockroachdb, dns, network_sets, policy, storage
 from provision.addons.cluster import Cluster, ClusterNode, Installation
 from provision.addons.credentials import DATABASE_CA, ROOT_CERTIFICATE, ensure_credentials, key_of

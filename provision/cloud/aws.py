@@ -10,7 +10,7 @@ import boto3
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError, NoCredentialsError
 
-from provision.cloud.aws_answers import COMMANDS
+from provision.cloud.aws_facts import COMMANDS
 from provision.errors import ProvisionError
 
 _PATIENT = Config(connect_timeout=5, read_timeout=20, retries={"mode": "standard", "total_max_attempts": 4})

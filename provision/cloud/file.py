@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 from pydantic import TypeAdapter, ValidationError
 
 from analysis.facts import Networks
-from provision.cloud.asking import ANSWERING, ask_cloud
-from provision.cloud.aws_answers import networks_of
+from provision.cloud.aws_facts import networks_of
+from provision.cloud.clients import ANSWERING, ask_cloud
 from provision.environment.errors import EnvironmentFileError, Problem, one_of, translate
 from provision.environment.sections.cloud import CloudFacts
 from provision.environment.yaml_document import read_yaml

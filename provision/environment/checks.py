@@ -10,8 +10,8 @@ from pathlib import Path
 from stat import S_IRWXG, S_IRWXO, S_ISREG
 from urllib.parse import urlsplit
 
-from analysis.nearest import nearest
-from analysis.plan import Cni, Encapsulation
+from analysis.core.plan import Cni, Encapsulation
+from analysis.core.suggestions import nearest
 from kube.config import Kubeconfig, KubeconfigError, read_kubeconfig
 from provision.environment.database_checks import check_database
 from provision.environment.errors import Location, Problem, one_of

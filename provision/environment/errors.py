@@ -11,7 +11,7 @@ from typing import Any, get_args
 from pydantic import BaseModel
 from pydantic_core import ErrorDetails
 
-from analysis.nearest import nearest
+from analysis.core.suggestions import nearest
 from provision.errors import ProvisionError
 from provision.provider import PROVIDERS
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import yaml
 
-from analysis.catalogue import ALL, parse_catalogue
-from analysis.nearest import did_you_mean
+from analysis.core.catalogue import ALL, parse_catalogue
+from analysis.core.suggestions import did_you_mean
 from provision.environment.errors import Problem
 from provision.environment.model import Environment
 

@@ -14,8 +14,20 @@ from typing import Annotated, Any, Self
 import yaml
 from pydantic import Field, StrictBool
 
-from analysis.plan import Budgets, Cni, EgressTarget, Encapsulation, GateScope, Plan, RegionPlan, UnderlayPlan, Waiver
+from analysis.core.plan import (
+    Budgets,
+    Cni,
+    EgressTarget,
+    Encapsulation,
+    GateScope,
+    Plan,
+    RegionPlan,
+    UnderlayPlan,
+    Waiver,
+)
 from kube.config import default_kubeconfig
+from lab.host import database_engine
+from lab.topology import REFLECTOR_LABEL, TOPOLOGIES, Timers
 from provision.environment.sections.access import DnsSettings, Egress, Outside, Probes, Ssh
 from provision.environment.sections.addons import AddonSettings
 from provision.environment.sections.budgets import BudgetSettings
@@ -33,8 +45,6 @@ from provision.environment.sections.regions import CniSettings, Region, RouteRef
 from provision.environment.sections.section import Section
 from provision.environment.values import DnsLabel, FilePath, Whole, Word, at_least
 from provision.errors import EnvironmentSpecError
-from provision.lab.host import database_engine
-from provision.lab.topology import REFLECTOR_LABEL, TOPOLOGIES, Timers
 
 DEFAULT_BLOCK_SIZE = {Cni.CALICO_BGP: 26, Cni.CILIUM_CLUSTERMESH: 24, Cni.NATIVE: 24}
 DEFAULT_ENCAPSULATION = {

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from analysis.nearest import nearest
-from analysis.plan import DATABASE
+from analysis.core.plan import DATABASE
+from analysis.core.suggestions import nearest
 from provision.environment.errors import Location, Problem, one_of
 from provision.environment.model import Environment
 from provision.environment.sections.policy import PolicyIntent

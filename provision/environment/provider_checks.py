@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from analysis.plan import Encapsulation
+from analysis.core.plan import Encapsulation
 from provision.bootstrap.spec import Distribution
 from provision.environment.errors import Location, Problem, one_of
 from provision.environment.model import Environment

@@ -12,7 +12,7 @@ from typing import Any
 
 from pydantic.json_schema import GenerateJsonSchema
 
-from analysis.plan import UnderlayPlan
+from analysis.core.plan import UnderlayPlan
 from provision.environment.model import Environment
 from provision.environment.values import write_duration, write_port_range
 

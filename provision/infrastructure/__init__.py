@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Protocol
 from provision.errors import ProvisionError
 
 if TYPE_CHECKING:
-    from analysis.plan import Plan, RegionPlan
+    from analysis.core.plan import Plan, RegionPlan
     from provision.bootstrap.spec import Host
     from provision.infrastructure.state import Run
 

@@ -13,12 +13,12 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from filelock import FileLock, Timeout
 
+from lab.paths import labs_root
+from lab.private_file import write_secret
 from provision.bootstrap.spec import Host
 from provision.bootstrap.ssh import Remote
 from provision.errors import ProvisionError
 from provision.infrastructure import ENVIRONMENT_TAG, EXPIRES_TAG, OUTAGES_TAG, RUN_TAG
-from provision.lab.paths import labs_root
-from provision.lab.private_file import write_secret
 
 
 @dataclass(frozen=True)

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Protocol
 
+from analysis.core.fleet import OutageMode
 from analysis.facts.outage import PodEnd
-from analysis.fleet import OutageMode
 from provision.errors import ProvisionError
 
 

@@ -12,7 +12,7 @@ from typing import Any
 from urllib3.exceptions import HTTPError
 from websocket import WebSocketBadStatusException, WebSocketException
 
-from analysis.fleet import ClusterHandle
+from analysis.core.fleet import ClusterHandle
 from kube.client import STDIN, STDOUT, Client, status_message
 from kube.config import KubeconfigError
 from provision.errors import ProvisionError

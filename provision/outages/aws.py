@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import ClassVar, TypeVar
 
-from analysis.fleet import OutageMode
-from analysis.plan import Encapsulation, Plan
+from analysis.core.fleet import OutageMode
+from analysis.core.plan import Encapsulation, Plan
 from provision.cloud.ec2 import NOT_FOUND, Ec2, Json, tags_of
 from provision.infrastructure import OUTAGES_TAG
 from provision.outages import OutageError, OutageOrder

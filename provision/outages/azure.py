@@ -10,14 +10,14 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar, TypeVar
 
-from analysis.fleet import OutageMode
-from analysis.plan import Plan
+from analysis.core.fleet import OutageMode
+from analysis.core.plan import Plan
 from provision.cloud.az import Az
 from provision.infrastructure import OUTAGES_TAG
 from provision.outages import OutageError, OutageOrder
 from provision.outages.cloud import require_nodes, run_steps
 from provision.outages.journaled import Course, Prepare
-from provision.outages.remedy import Remedy
+from provision.outages.recovery import Remedy
 
 T = TypeVar("T")
 Json = dict[str, Any]

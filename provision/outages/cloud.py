@@ -7,11 +7,11 @@ from functools import partial
 from ipaddress import IPv4Address
 from typing import TypeVar
 
-from analysis.fleet import ClusterHandle
-from analysis.plan import Plan
+from analysis.core.fleet import ClusterHandle
+from analysis.core.plan import Plan
+from lab.paths import labs_root
 from provision.errors import ProvisionError
 from provision.infrastructure import OUTAGES_TAG
-from provision.lab.paths import labs_root
 from provision.outages import OutageError
 from provision.outages.api import connected
 from provision.outages.journal import Journal

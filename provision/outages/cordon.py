@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import ClassVar
 
-from analysis.fleet import ClusterHandle, Fleet
+from analysis.core.fleet import ClusterHandle, Fleet
 from provision.outages import OutageError
 from provision.outages.api import Api, connected
 from provision.outages.journaled import journaled

@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from tenacity import Retrying, retry_if_result, stop_after_delay, wait_fixed
 
-from analysis.fleet import Fleet
+from analysis.core.fleet import Fleet
 from provision.outages import OutageError
 from provision.outages.api import Api, KubeObject
 

@@ -16,11 +16,11 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from analysis.fleet import Fleet
-from provision.lab.paths import labs_root
-from provision.lab.state import Process, all_labs
-from provision.outages import OutageError, OutageOrder, remedy
-from provision.outages.remedy import Remedy
+from analysis.core.fleet import Fleet
+from lab.paths import labs_root
+from lab.state import Process, all_labs
+from provision.outages import OutageError, OutageOrder, recovery
+from provision.outages.recovery import Remedy
 
 LAB_JOURNAL = "outage.json"
 """The journal's name in a lab's folder."""
@@ -85,7 +85,7 @@ class Journal:
                 **{
                     **data,
                     "owner": Process(**data["owner"]),
-                    "remedies": tuple(map(remedy.from_json, data["remedies"])),
+                    "remedies": tuple(map(recovery.from_json, data["remedies"])),
                 }
             )
         except FileNotFoundError:
@@ -164,7 +164,7 @@ class Journal:
     def _store(self, entry: Entry) -> None:
         data: dict[str, Any] = {
             **asdict(replace(entry, remedies=())),
-            "remedies": list(map(remedy.to_json, entry.remedies)),
+            "remedies": list(map(recovery.to_json, entry.remedies)),
         }
         draft = self.path.with_suffix(".new")
         try:

@@ -9,11 +9,11 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from types import FrameType
 
+from analysis.core.fleet import Capability, Fleet, OutageMode
 from analysis.facts.outage import PodEnd
-from analysis.fleet import Capability, Fleet, OutageMode
 from provision.outages import OutageError, OutageOrder
 from provision.outages.journal import journal_of
-from provision.outages.remedy import Remedy
+from provision.outages.recovery import Remedy
 
 ENDINGS = (signal.SIGTERM, signal.SIGHUP)
 

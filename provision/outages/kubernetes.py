@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from analysis.core.fleet import Fleet, OutageMode
 from analysis.facts.outage import PodEnd
-from analysis.fleet import Fleet, OutageMode
-from analysis.members import database_of
+from analysis.formation.members import database_of
 from provision.outages import PARTITION_MODES, OutageOrder
 from provision.outages.api import KubeObject, connected
 from provision.outages.journaled import Course, Prepare
-from provision.outages.killing import kill_all
 from provision.outages.partition import partition_course
 from provision.outages.pods import Doomed, all_ends, delete, find
 from provision.outages.replicas import (
@@ -24,6 +23,7 @@ from provision.outages.replicas import (
     workload_path,
 )
 from provision.outages.routing import routing_pods
+from provision.outages.sigkill import kill_all
 
 
 class KubernetesOutages:

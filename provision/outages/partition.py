@@ -15,9 +15,9 @@ from ipaddress import collapse_addresses
 from math import ceil
 from typing import ClassVar
 
+from analysis.core.fleet import ClusterHandle, Fleet, OutageMode
+from analysis.core.plan import Plan
 from analysis.facts.outage import PodEnd
-from analysis.fleet import ClusterHandle, Fleet, OutageMode
-from analysis.plan import Plan
 from provision.outages import OutageError, OutageOrder, jobs
 from provision.outages.api import KubeObject, connected
 from provision.outages.journaled import Course

@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import timedelta
 
+from analysis.core.fleet import ClusterHandle
 from analysis.facts.outage import PodEnd
-from analysis.fleet import ClusterHandle
 from provision.outages import OutageError
 from provision.outages.api import KubeObject, connected
 from provision.outages.replicas import listed, pods_of

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import ClassVar
 
-from analysis.fleet import ClusterHandle
+from analysis.core.fleet import ClusterHandle
 from kube.labels import OWNED, ROLE, RUN, churn_prefix
 from provision.outages import OutageError
 from provision.outages.api import connected

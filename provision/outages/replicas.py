@@ -10,7 +10,7 @@ from typing import ClassVar
 
 from tenacity import RetryError, Retrying, retry_if_result, stop_after_delay, wait_incrementing
 
-from analysis.fleet import ClusterHandle, Fleet
+from analysis.core.fleet import ClusterHandle, Fleet
 from provision.incluster import python_container
 from provision.outages import OutageError, jobs
 from provision.outages.api import Api, KubeObject, connected

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from analysis.fleet import Fleet
-from analysis.plan import Cni, RegionPlan
+from analysis.core.fleet import Fleet
+from analysis.core.plan import Cni, RegionPlan
 from provision.outages import OutageError
 from provision.outages.api import Api, connected
 from provision.outages.pods import Doomed, find

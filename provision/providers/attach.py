@@ -9,11 +9,20 @@ from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from analysis.core.fleet import (
+    Capability,
+    CloudAccount,
+    ClusterHandle,
+    DatabaseAccess,
+    Fleet,
+    OutageMode,
+    Outpost,
+    Stand,
+)
+from analysis.core.formatting import listed
+from analysis.core.plan import Cni
 from analysis.facts import Gap, Networks
-from analysis.fleet import Capability, CloudAccount, ClusterHandle, DatabaseAccess, Fleet, OutageMode, Outpost, Stand
-from analysis.plan import Cni
-from analysis.words import listed
-from provision.cloud.asking import ANSWERING, ask_cloud
+from provision.cloud.clients import ANSWERING, ask_cloud
 from provision.errors import ProvisionError
 from provision.identity import (
     follow_each_other,

@@ -10,24 +10,24 @@ from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from analysis.core.fleet import Capability, ClusterHandle, Fleet, OutageMode
+from analysis.core.plan import Cni
+from analysis.core.suggestions import did_you_mean
 from analysis.facts import POSTGRESQL, Gap, Networks
-from analysis.fleet import Capability, ClusterHandle, Fleet, OutageMode
-from analysis.nearest import did_you_mean
-from analysis.plan import Cni
+from lab import cloud_facts, state
+from lab.calico.authentication import kernel_signs_segments
+from lab.database import standin
+from lab.database.certificates import database_access
+from lab.entry import ROUTER, Entry
+from lab.entry import environment as host_environment
+from lab.host import etcd_program, version_in_words
+from lab.kube.real.assets import find_assets
+from lab.launcher import await_stage, ends_with_this_process, launch, let_live
+from lab.paths import LabFolder
+from lab.profiles import PROFILES, Profile
+from lab.stages import Stage
+from lab.topology import TOPOLOGIES, LabTopology, PolicyPeers
 from provision.errors import ProvisionError
-from provision.lab import cloud_facts, state
-from provision.lab.calico.authentication import kernel_signs_segments
-from provision.lab.database import standin
-from provision.lab.database.certificates import database_access
-from provision.lab.entry import ROUTER, Entry
-from provision.lab.entry import environment as host_environment
-from provision.lab.host import etcd_program, version_in_words
-from provision.lab.kube.real.assets import find_assets
-from provision.lab.launcher import await_stage, ends_with_this_process, launch, let_live
-from provision.lab.paths import LabFolder
-from provision.lab.profiles import PROFILES, Profile
-from provision.lab.stages import Stage
-from provision.lab.topology import TOPOLOGIES, LabTopology, PolicyPeers
 from provision.provider import NoProgress
 
 if TYPE_CHECKING:
@@ -148,7 +148,7 @@ class LabProvider:
 
     def outages(self, fleet: Fleet) -> Outages:
         """Those of every mode. Raises ProvisionError when the lab has been taken down."""
-        from provision.lab.outages import LabOutages
+        from lab.outages import LabOutages
         from provision.outages.journaled import JournaledOutages
 
         return JournaledOutages(fleet, LabOutages(_lab(fleet), fleet).courses)
@@ -224,8 +224,8 @@ def stand_ins(profile: Profile, api_server: str, coredns: str = "") -> tuple[tup
 
 
 def _kubeadm_stand_ins(lab: state.Lab, profile: Profile, topology: LabTopology) -> tuple[tuple[str, str], ...]:
-    from provision.lab.kubeadm import rootfs
-    from provision.lab.kubeadm.settings import Settings
+    from lab.kubeadm import rootfs
+    from lab.kubeadm.settings import Settings
 
     root = Path(Settings.read(lab.folder).rootfs)
     containerd = rootfs.debian_version(root, "containerd")

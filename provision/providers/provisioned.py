@@ -8,7 +8,7 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from analysis.fleet import Capability, Fleet, Outpost, Stand
+from analysis.core.fleet import Capability, Fleet, Outpost, Stand
 from provision.errors import CompoundError, ProvisionError
 from provision.outages.cloud import heal_before_attaching
 from provision.pipeline import Pipeline

@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.addressing import judge_block_sizes, judge_blocks_in_own_range, judge_blocks_owned_once
+from analysis.addressing.allocation import judge_block_sizes, judge_blocks_in_own_range, judge_blocks_owned_once
 
 
 @pytest.mark.requirement("NET-ADDR-009")

@@ -4,8 +4,8 @@ from datetime import timedelta
 
 import pytest
 
-from analysis.convergence import judge_followed
-from fixtures.nameservers import PATIENCE
+from analysis.routing.convergence import judge_followed
+from scenarios.dns_outage import PATIENCE
 
 WATCHED = timedelta(seconds=1.5)
 """How long the others are watched while servers are away: more than one look of each."""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.placement import judge_counts, judge_spread, judge_zone_goals
+from analysis.formation.placement import judge_counts, judge_spread, judge_zone_goals
 
 
 @pytest.mark.requirement("DB-FORM-013")

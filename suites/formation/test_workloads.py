@@ -2,14 +2,14 @@
 
 import pytest
 
-from analysis.scheduling import (
+from analysis.formation.namespaces import judge_bindings, judge_namespaces
+from analysis.formation.scheduling import (
     judge_disruption_budget,
     judge_pods_apart,
     judge_pods_ready,
     judge_room,
     judge_volumes,
 )
-from analysis.tenancy import judge_bindings, judge_namespaces
 
 
 @pytest.mark.requirement("DB-FORM-004")

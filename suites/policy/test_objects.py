@@ -2,13 +2,13 @@
 
 import pytest
 
-from analysis.policy.judging.admission import judge_admission
-from analysis.policy.judging.coverage import judge_present
-from analysis.policy.judging.known import judge_remote_endpoints
-from analysis.policy.judging.labels import judge_labels
-from analysis.policy.judging.rules import judge_matching, judge_satisfiable
-from analysis.policy.judging.scopes import judge_clusters_named, judge_namespaces_named
-from analysis.policy.judging.self_test import judge_sample
+from analysis.policy.judges.admission import judge_admission
+from analysis.policy.judges.coverage import judge_present
+from analysis.policy.judges.labels import judge_labels
+from analysis.policy.judges.remote_endpoints import judge_remote_endpoints
+from analysis.policy.judges.rules import judge_matching, judge_satisfiable
+from analysis.policy.judges.scopes import judge_clusters_named, judge_namespaces_named
+from analysis.policy.judges.self_test import judge_sample
 
 
 @pytest.mark.requirement("NET-POL-002")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.connections import (
+from analysis.control_plane.remote_clusters import (
     judge_agents_at_home,
     judge_agents_connected,
     judge_store_addresses,

@@ -6,12 +6,12 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from analysis.addressing import borrowable_address, spare_block
-from analysis.convergence import judge_followed
-from analysis.expectation import remote_blocks
-from analysis.rootcause import Layer
-from analysis.verdict import not_applicable
-from fixtures.outage import knows_address
+from analysis.addressing.allocation import borrowable_address, spare_block
+from analysis.core.verdict import not_applicable
+from analysis.diagnosis.root_cause import Layer
+from analysis.routing.convergence import judge_followed
+from analysis.routing.expected import remote_blocks
+from scenarios.control_plane_outage import knows_address
 
 BOOKKEEPING = timedelta(seconds=5)
 """How long a cluster may take to note that a block was claimed, and whether it gives up an empty one."""

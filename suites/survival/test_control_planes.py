@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.survival.undisturbed import judge_control_plane, judge_routing
+from analysis.survival.control_plane import judge_control_plane, judge_routing
 
 pytestmark = pytest.mark.disruptive
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.certificates import (
+from analysis.tls.certificates import (
     judge_authority_key,
     judge_key_modes,
     judge_one_authority,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.underlay import (
+from analysis.underlay.nodes import (
     judge_clocks,
     judge_cluster_ports,
     judge_kernel_settings,

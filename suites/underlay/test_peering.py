@@ -2,8 +2,8 @@
 
 import pytest
 
-from analysis.underlay import judge_peering_lost
-from analysis.verdict import not_tested
+from analysis.core.verdict import not_tested
+from analysis.underlay.nodes import judge_peering_lost
 
 
 @pytest.mark.disruptive

@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.wire import judge_tunnel_passes
+from analysis.mtu.encapsulation import judge_tunnel_passes
 
 
 @pytest.mark.requirement("NET-UNDR-010")

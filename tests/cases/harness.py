@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from analysis.verdict import worst
+from analysis.core.verdict import worst
 from provision.environment.file import load_environment
 
 ROOT = Path(__file__).parents[2]

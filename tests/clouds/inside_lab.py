@@ -12,15 +12,15 @@ from unittest.mock import patch
 import pytest
 import yaml
 
+from lab.database.certificates import database_access
+from lab.kubeadm import workloads
+from lab.kubeadm.nodes import ssh_host
+from lab.kubeadm.power import power_off, power_on
+from lab.namespace_exec import command_at
+from lab.paths import LabFolder
+from lab.topology import topology_from_spec
 from provision.environment.model import Environment
 from provision.environment.sections.provider import AttachSettings
-from provision.lab.database.certificates import database_access
-from provision.lab.kubeadm import workloads
-from provision.lab.kubeadm.nodes import ssh_host
-from provision.lab.kubeadm.power import power_off, power_on
-from provision.lab.paths import LabFolder
-from provision.lab.place import command_at
-from provision.lab.topology import topology_from_spec
 from tests.clouds.double import ROOT
 from tests.clouds.ec2_double import ACCOUNT, Ec2Double, tags
 
@@ -30,7 +30,7 @@ NODES = {node.name: node for node in LAB.nodes}
 
 STOP_A_REGION_AND_DIE = """
 import os, pathlib, sys
-from analysis.fleet import OutageMode
+from analysis.core.fleet import OutageMode
 from provision.outages import OutageOrder
 from provision.provider import *
 environment = resolve_environment(sys.argv[1])

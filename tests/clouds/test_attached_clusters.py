@@ -14,15 +14,15 @@ import pytest
 import yaml
 from tenacity import Retrying, retry_if_not_result, stop_after_delay, wait_fixed
 
-from analysis.fleet import OutageMode
+from analysis.core.fleet import OutageMode
+from lab import state
+from lab.host import LabUnavailableError
+from lab.kubeadm import rootfs
+from lab.launcher import await_stage, launch
+from lab.stages import Stage
+from lab.topology import kubeadm
 from provision.__main__ import main
 from provision.environment.file import load_environment
-from provision.lab import state
-from provision.lab.host import LabUnavailableError
-from provision.lab.kubeadm import rootfs
-from provision.lab.launcher import await_stage, launch
-from provision.lab.stages import Stage
-from provision.lab.topology import kubeadm
 from provision.outages import OutageError, OutageOrder
 from provision.outages.replicas import deployment_away
 from provision.provider import NoProgress, allow_disruption, provider_for
@@ -35,7 +35,7 @@ RUNNER = """
 import os, signal, sys
 from datetime import timedelta
 from pathlib import Path
-from analysis.fleet import OutageMode
+from analysis.core.fleet import OutageMode
 from provision.environment.file import load_environment
 from provision.outages import OutageOrder
 from provision.provider import NoProgress, allow_disruption, provider_for

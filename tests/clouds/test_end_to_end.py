@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from provision.lab.state import find_lab
+from lab.state import find_lab
 from provision.outages.journaled import unwound_by_signals
 from tests.clouds.double import ROOT
 

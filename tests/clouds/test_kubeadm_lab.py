@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from provision.lab import state
-from provision.lab.control import wait_for
-from provision.lab.entry import Entry, environment
-from provision.lab.kubeadm import images, power
-from provision.lab.outages import run_script
-from provision.lab.paths import LabFolder
+from lab import state
+from lab.control import wait_for
+from lab.entry import Entry, environment
+from lab.kubeadm import images, power
+from lab.outages import run_script
+from lab.paths import LabFolder
 
 pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="lab:kubeadm needs root"), pytest.mark.timeout(600)]
 
@@ -22,18 +22,18 @@ CONTROL_PLANE, WORKER = "us-east-1/node-1", "us-east-1/node-2"
 PREAMBLE = f"""
 import pathlib, sys
 sys.path.insert(0, {str(PROJECT)!r})
-from provision.lab import paths, topology
+from lab import paths, topology
 from provision.provider import NoProgress
 folder, lab = paths.LabFolder(pathlib.Path(sys.argv[1])), topology.kubeadm("bare", regions=2)
 """
 LAUNCH = """
-from provision.lab.launcher import Stage, Until, await_stage, launch
+from lab.launcher import Stage, Until, await_stage, launch
 await_stage(launch(lab, folder, progress=NoProgress(), until=Until.NODES), Stage.READY, progress=NoProgress())
 input("ready\\n")
 """
 BOOTSTRAP = """
 from provision.bootstrap.cluster import ClusterSpec, bootstrap
-from provision.lab.kubeadm.nodes import ssh_host
+from lab.kubeadm.nodes import ssh_host
 region = lab.regions[0]
 hosts = tuple(ssh_host(folder, node) for node in region.nodes)
 bootstrap([ClusterSpec(sys.argv[2], hosts, region.plan.pod_cidr, region.plan.service_cidr)], folder.path, NoProgress())

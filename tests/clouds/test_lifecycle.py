@@ -7,11 +7,11 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from analysis.verdict import Outcome
-from provision.cloud.asking import ask_cloud
-from provision.lab.topology import TOPOLOGIES
+from analysis.core.verdict import Outcome
+from lab.topology import TOPOLOGIES
+from provision.cloud.clients import ask_cloud
 from tests.clouds.double import AZ_HOME
-from tests.unit.analysis.cloud_world import verdicts, world_of
+from tests.unit.analysis.underlay.cloud_world import verdicts, world_of
 
 aws_only = pytest.mark.parametrize("cloud", ["aws"])
 LONG_AGO = "2001-01-01T00:00:00Z"

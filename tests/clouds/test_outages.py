@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from analysis.fleet import ClusterHandle, Fleet, OutageMode
+from analysis.core.fleet import ClusterHandle, Fleet, OutageMode
 from provision.outages import OutageError, OutageOrder
 from provision.provider import allow_disruption
 from provision.providers.attach import AttachProvider, cloud_account

@@ -19,9 +19,9 @@ import pytest
 import urllib3
 from kubernetes import client, config, watch
 
-from provision.lab.kube.identities import ADMIN, NODE_AGENT
-from provision.lab.kube.pki import KubeContext, create_cluster_pki, write_kubeconfig, write_secret
-from provision.lab.kube.real.assets import API_SERVER, OPTION, KubeAssets, find_assets
+from lab.kube.identities import ADMIN, NODE_AGENT
+from lab.kube.pki import KubeContext, create_cluster_pki, write_kubeconfig, write_secret
+from lab.kube.real.assets import API_SERVER, OPTION, KubeAssets, find_assets
 
 PROJECT = Path(__file__).parents[2]
 OURS = "lab"
@@ -118,7 +118,7 @@ class _started:  # noqa: N801 - a context manager
             (folder / "logs").mkdir()
             settings |= {"assets": str(self.assets.folder), "folder": str(folder / "k"), "logs": str(folder / "logs")}
         (folder / "apiserver.json").write_text(json.dumps(settings))
-        module = "provision.lab.kube.real" if self.assets else "provision.lab.kube.apiserver"
+        module = "lab.kube.real" if self.assets else "lab.kube.apiserver"
         line = self._start("-m", module, str(folder / "apiserver.json"))
         server = f"https://127.0.0.1:{json.loads(line)['clusters'][REGION][0]}"
         kubelet = {

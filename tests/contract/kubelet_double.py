@@ -19,7 +19,7 @@ from pathlib import Path
 
 from aiohttp import WSMsgType, web
 
-from provision.lab.kube.client import NODES, PODS, ApiClient, ApiError, Change, ChangeKind, Reflector
+from lab.kube.client import NODES, PODS, ApiClient, ApiError, Change, ChangeKind, Reflector
 
 V5 = "v5.channel.k8s.io"
 WEB_SOCKETS = "ExtendWebSocketsToKubelet"

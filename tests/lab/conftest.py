@@ -17,19 +17,19 @@ from kubernetes import client
 from tenacity import Retrying, retry_if_result, stop_after_delay, wait_fixed
 
 from analysis.facts import COCKROACHDB
-from provision.lab import state
-from provision.lab.host import LabUnavailableError, isolation, search_path
-from provision.lab.kube.real.assets import API_SERVER, OPTION, find_assets
-from provision.lab.launcher import await_stage, launch
-from provision.lab.stages import Stage
-from provision.lab.topology import aws_calico, azure_cilium
+from lab import state
+from lab.host import LabUnavailableError, isolation, search_path
+from lab.kube.real.assets import API_SERVER, OPTION, find_assets
+from lab.launcher import await_stage, launch
+from lab.stages import Stage
+from lab.topology import aws_calico, azure_cilium
 from provision.provider import NoProgress
 
 PROJECT = Path(__file__).parents[2]
 CONTAINED_PREAMBLE = """
 import os, socket, subprocess
-from provision.lab import kernel, netns
-from provision.lab.container import mount_private_trees
+from lab import kernel, netns
+from lab.container import mount_private_trees
 mount_private_trees()
 """
 

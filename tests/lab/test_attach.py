@@ -9,7 +9,7 @@ import yaml
 
 PROJECT = Path(__file__).parents[2]
 
-SUITES = ("suites/addressing", "suites/meshcontrol/test_access.py", "suites/meshcontrol/test_connections.py")
+SUITES = ("suites/addressing", "suites/control_plane/test_access.py", "suites/control_plane/test_connections.py")
 LAB_ONLY = "needs underlay.cloud_facts"
 
 

@@ -9,7 +9,7 @@ from ipaddress import IPv4Address, IPv4Network
 import pytest
 from kubernetes import client, config
 
-from provision.lab.calico.federated_services import SELECTOR
+from lab.calico.federated_services import SELECTOR
 from tests.lab.waiting import eventually
 
 GROUP = "crd.projectcalico.org"

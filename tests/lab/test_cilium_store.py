@@ -17,21 +17,21 @@ from types import SimpleNamespace
 
 import pytest
 
-from provision.faults import Finished
-from provision.lab.cilium import keys, pki
-from provision.lab.cilium.connection import BadCertificateError, PermissionDeniedError, Target, Tls, UnreachableError
-from provision.lab.cilium.dbg.commandline import parse
-from provision.lab.cilium.dbg.kvstore import kvstore
-from provision.lab.cilium.dbg.troubleshoot import troubleshoot
-from provision.lab.cilium.etcd import EtcdClient, KeyValue
-from provision.lab.cilium.names import ADMIN_SECRET, REMOTE_USER, mesh_name
-from provision.lab.cilium.remote import Access, ClusterIds, RemoteCluster
-from provision.lab.cilium.settings import EtcdSettings
-from provision.lab.cilium.state import NodeSource
-from provision.lab.cilium.store import ETCD_COMMAND, ClusterStore, initialise
-from provision.lab.control import wait_for
-from provision.lab.faults.cilium.steps import COPY_PORT, BackendsKept, RoleMayWrite, StoreCopied, ask_store
-from provision.lab.host import LabUnavailableError, etcd_program
+from lab.cilium import keys, pki
+from lab.cilium.clustermesh_apiserver import ETCD_COMMAND, ClusterStore, initialise
+from lab.cilium.connection import BadCertificateError, PermissionDeniedError, Target, Tls, UnreachableError
+from lab.cilium.dbg.commandline import parse
+from lab.cilium.dbg.kvstore import kvstore
+from lab.cilium.dbg.troubleshoot import troubleshoot
+from lab.cilium.etcd import EtcdClient, KeyValue
+from lab.cilium.names import ADMIN_SECRET, REMOTE_USER, mesh_name
+from lab.cilium.remote import Access, ClusterIds, RemoteCluster
+from lab.cilium.settings import EtcdSettings
+from lab.cilium.state import NodeSource
+from lab.control import wait_for
+from lab.faults.cilium.steps import COPY_PORT, BackendsKept, RoleMayWrite, StoreCopied, ask_store
+from lab.faults.model import Finished
+from lab.host import LabUnavailableError, etcd_program
 from tests.unit.lab.cilium.agent_world import EAST, WEST, node
 
 LOOPBACK = IPv4Address("127.0.0.1")

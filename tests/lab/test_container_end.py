@@ -8,8 +8,8 @@ import subprocess
 
 import pytest
 
-from provision.lab.host import LabUnavailableError, isolation
-from provision.lab.kube.kubelet.process import end_all_with, mounts_of
+from lab.host import LabUnavailableError, isolation
+from lab.kube.kubelet.process import end_all_with, mounts_of
 
 _DETACHED = "setsid sh -c 'echo $$; exec sleep 600' & wait"
 

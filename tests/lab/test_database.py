@@ -15,16 +15,16 @@ import yaml
 from kubernetes import client, config
 from tenacity import retry, retry_if_exception_type, stop_after_delay, wait_fixed
 
+from lab import state
+from lab.database.certificates import STORE, database_access
+from lab.database.standin import CONFIGURATION
+from lab.entry import Entry, environment
+from lab.host import postgresql_programs
+from lab.kube.kubelet.process import identity_is_mapped
+from lab.launcher import await_stage, launch
+from lab.stages import Stage
+from lab.topology import aws_calico
 from provision.errors import ProvisionError
-from provision.lab import state
-from provision.lab.database.certificates import STORE, database_access
-from provision.lab.database.standin import CONFIGURATION
-from provision.lab.entry import Entry, environment
-from provision.lab.host import postgresql_programs
-from provision.lab.kube.kubelet.process import identity_is_mapped
-from provision.lab.launcher import await_stage, launch
-from provision.lab.stages import Stage
-from provision.lab.topology import aws_calico
 from provision.provider import NoProgress
 
 MEMBER = "cockroachdb-0"

@@ -11,10 +11,10 @@ import pytest
 from kubernetes import client, config
 from kubernetes.stream import stream
 
-from provision.faults import Planted
-from provision.lab.control import LabControl
-from provision.lab.entry import Entry, environment
-from provision.lab.faults import CATALOGUES
+from lab.control import LabControl
+from lab.entry import Entry, environment
+from lab.faults import CATALOGUES
+from lab.faults.model import Planted
 from tests.lab.waiting import eventually
 
 EAST, SECOND = "us-east-1", "us-east-2"

@@ -4,7 +4,7 @@ import json
 
 BUILD = """
 import json
-from provision.lab import fabric, topology
+from lab import fabric, topology
 lab = topology.aws_calico("built", regions=8, nodes=2)
 fabric.build(lab)
 def show(name, what):

@@ -8,15 +8,15 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from analysis.fleet import Capability, Stand
+from analysis.core.fleet import Capability, Stand
+from lab import state
+from lab.cloud import security_group
+from lab.paths import LabFolder
+from lab.stages import Stage
+from lab.topology import aws_calico
 from provision.environment.file import load_environment
 from provision.environment.model import lab_environment
 from provision.errors import ProvisionError
-from provision.lab import state
-from provision.lab.cloud import security_group
-from provision.lab.paths import LabFolder
-from provision.lab.stages import Stage
-from provision.lab.topology import aws_calico
 from provision.provider import NoProgress, provider_for
 
 DELETE_FIRST_RULE = (

@@ -11,19 +11,19 @@ from pathlib import Path
 import pytest
 from tenacity import retry, retry_if_exception_type, stop_after_delay, wait_fixed
 
-from provision.lab import state
-from provision.lab.launcher import await_stage, launch
-from provision.lab.paths import LabFolder
-from provision.lab.stages import Stage
-from provision.lab.topology import aws_calico
+from lab import state
+from lab.launcher import await_stage, launch
+from lab.paths import LabFolder
+from lab.stages import Stage
+from lab.topology import aws_calico
 from provision.provider import NoProgress
 
 LAUNCH_AND_WAIT = """
 import signal, sys
-from provision.lab import state
-from provision.lab.launcher import await_stage, launch
-from provision.lab.stages import Stage
-from provision.lab.topology import aws_calico
+from lab import state
+from lab.launcher import await_stage, launch
+from lab.stages import Stage
+from lab.topology import aws_calico
 from provision.provider import NoProgress
 
 topology = aws_calico(sys.argv[1], regions=2, nodes=2)
@@ -125,7 +125,7 @@ def test_four_labs_stand_side_by_side(home, provision):
 def test_a_part_that_dies_takes_the_lab_with_it_and_is_named(home):
     lab = start("half")
     parts = descendants(lab.container.pid)
-    victim = next(pid for pid in parts if b"provision.lab.agents" in Path(f"/proc/{pid}/cmdline").read_bytes())
+    victim = next(pid for pid in parts if b"lab.agents" in Path(f"/proc/{pid}/cmdline").read_bytes())
     processes = all_processes(lab)
 
     os.kill(victim, signal.SIGKILL)

@@ -13,11 +13,11 @@ import pytest
 import yaml
 from tenacity import retry, retry_if_result, stop_after_delay, wait_fixed
 
-from analysis.fleet import OutageMode
+from analysis.core.fleet import OutageMode
+from lab import outages as lab_outages
+from lab.control import LabControl
+from lab.entry import Entry, environment
 from provision.environment.file import load_environment
-from provision.lab import outages as lab_outages
-from provision.lab.control import LabControl
-from provision.lab.entry import Entry, environment
 from provision.outages import OutageError, OutageOrder
 from provision.outages import journal as journal_module
 from provision.outages.journal import journal_of
@@ -330,7 +330,7 @@ def test_an_outage_of_somebody_who_is_alive_is_left_to_them(outages, control, pr
 MAKER = """
 import signal, sys
 from pathlib import Path
-from analysis.fleet import OutageMode
+from analysis.core.fleet import OutageMode
 from provision.environment.file import load_environment
 from provision.outages import OutageOrder
 from provision.provider import NoProgress, provider_for

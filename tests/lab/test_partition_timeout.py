@@ -4,8 +4,8 @@
 def test_the_rules_stop_matching_without_anybody_deleting_them(contained):
     output = contained("""
         from datetime import timedelta
-        from analysis.fleet import OutageMode
-        from provision.lab.topology import aws_calico
+        from analysis.core.fleet import OutageMode
+        from lab.topology import aws_calico
         from provision.outages import OutageOrder
         from provision.outages.partition import ruleset
 

@@ -2,13 +2,13 @@
 
 import pytest
 
+from analysis.diagnosis.partition import Cuts
 from analysis.facts import Party, ProbeOutcome
-from analysis.partition import Cuts
-from probes import deploy, preflight
-from probes.detours import SHUT
-from probes.mesh import Mesh
 from probes.observers import observe
-from probes.policy_removal import observe_removal
+from probes.observers.policy.nodeport_bypass import SHUT
+from probes.observers.policy.removal import observe_removal
+from probes.runtime import deploy, preflight
+from probes.runtime.mesh import Mesh
 from provision.environment.file import load_environment
 from provision.provider import NoProgress, provider_for
 

@@ -4,8 +4,8 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from provision.lab.policy.rules import Action, Chain, Match, PolicedPod, Rule
-from provision.lab.policy.table import policy_table
+from lab.policy.rules import Action, Chain, Match, PolicedPod, Rule
+from lab.policy.table import policy_table
 
 ROOM = """
 from contextlib import closing

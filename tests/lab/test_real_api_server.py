@@ -7,13 +7,13 @@ import subprocess
 import pytest
 from kubernetes import client, config
 
-from provision.lab import state
-from provision.lab.entry import Entry, environment
-from provision.lab.kube.real.assets import OPTION, VARIABLE, find_assets
-from provision.lab.launcher import await_stage, launch
-from provision.lab.profiles import profile_of
-from provision.lab.stages import Stage, milestones
-from provision.lab.topology import aws_calico
+from lab import state
+from lab.entry import Entry, environment
+from lab.kube.real.assets import OPTION, VARIABLE, find_assets
+from lab.launcher import await_stage, launch
+from lab.profiles import profile_of
+from lab.stages import Stage, milestones
+from lab.topology import aws_calico
 from provision.provider import NoProgress
 from provision.providers.lab import stand_ins
 

@@ -8,8 +8,8 @@ import asyncssh
 import pytest
 from tenacity import retry, retry_if_exception_type, stop_after_delay, wait_fixed
 
-from provision.lab.entry import Entry, environment
-from provision.lab.topology import OPERATOR
+from lab.entry import Entry, environment
+from lab.topology import OPERATOR
 
 CLIENT = """
 import asyncio, json, sys

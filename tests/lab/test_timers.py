@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 from kubernetes import client, config
 
-from provision.lab import state
-from provision.lab.launcher import await_stage, launch
-from provision.lab.stages import Stage
-from provision.lab.topology import Timers, aws_calico
+from lab import state
+from lab.launcher import await_stage, launch
+from lab.stages import Stage
+from lab.topology import Timers, aws_calico
 from provision.provider import NoProgress
 from tests.lab.waiting import eventually
 

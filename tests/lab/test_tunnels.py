@@ -7,9 +7,9 @@ from datetime import timedelta
 import pytest
 from tenacity import retry, stop_after_delay, wait_fixed
 
-from probes import deploy
 from probes.database.tunnel import Tunnels
-from probes.mesh import Mesh
+from probes.runtime import deploy
+from probes.runtime.mesh import Mesh
 from provision.environment.file import load_environment
 from provision.provider import NoProgress, provider_for
 

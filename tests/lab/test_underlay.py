@@ -2,7 +2,7 @@
 
 import pytest
 
-from provision.lab.topology import EGRESS, OPERATOR, STRANGER
+from lab.topology import EGRESS, OPERATOR, STRANGER
 
 ASK_THE_INTERNET = (
     f"import socket; print(socket.create_connection(('{EGRESS.address}', {EGRESS.port}), 3).recv(64).decode())"

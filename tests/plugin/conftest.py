@@ -41,8 +41,8 @@ from pathlib import Path
 
 import pytest
 
-from analysis.fleet import Capability
-from analysis.plan import GateScope, Waiver
+from analysis.core.fleet import Capability
+from analysis.core.plan import GateScope, Waiver
 
 sys.path.insert(0, {tests!r})
 {plugins}
@@ -59,8 +59,8 @@ def pytest_meshproof_source(config):
 HEAD = """
 import os
 import pytest
-from analysis.fleet import Capability
-from analysis.verdict import Finding, Outcome, Verdict, conclude, not_applicable, not_tested
+from analysis.core.fleet import Capability
+from analysis.core.verdict import Finding, Outcome, Verdict, conclude, not_applicable, not_tested
 
 def met():
     return conclude(expected="two things are right", examined=2)

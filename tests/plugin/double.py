@@ -9,6 +9,7 @@ from pathlib import Path
 from threading import Event
 from typing import TYPE_CHECKING
 
+from analysis.core.fleet import Capability, ClusterHandle, Fleet
 from analysis.facts import (
     AgentHealth,
     Endpoint,
@@ -19,9 +20,8 @@ from analysis.facts import (
     ProbeProtocol,
     ReachabilityMatrix,
 )
-from analysis.fleet import Capability, ClusterHandle, Fleet
+from lab.topology import aws_calico
 from provision.errors import ProvisionError
-from provision.lab.topology import aws_calico
 
 if TYPE_CHECKING:
     from fixtures.run import Run

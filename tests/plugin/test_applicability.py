@@ -210,8 +210,8 @@ def test_breaks(plan, require):
 def test_a_recording_of_all_outages_is_judged_by_all_of_them(project):
     project.suite("""
 from dataclasses import replace
-from analysis.fleet import OutageMode
-from fixtures.survival.plugin import possible_here
+from analysis.core.fleet import OutageMode
+from fixtures.survival import possible_here
 
 @pytest.mark.requirement("NET-ADDR-001")
 def test_hangs(survival, fleet, pytestconfig, require):

@@ -11,7 +11,7 @@ CANARY = "c4nary"
 CHECKS = """
 import json, logging, sys, threading, warnings
 from pathlib import Path
-from analysis.fleet import ClusterHandle
+from analysis.core.fleet import ClusterHandle
 from double import DoubleSource
 from probes.cluster import Cluster
 from probes.observers.inventory import read_node

@@ -12,15 +12,15 @@ from xml.etree import ElementTree
 
 import pytest
 
+from analysis.core.fleet import Capability, ClusterHandle, Fleet, OutageMode
 from analysis.facts import POSTGRESQL, Database, Placement, Replica
-from analysis.fleet import Capability, ClusterHandle, Fleet, OutageMode
 from fixtures.run import write_text
 from fixtures.serial import to_json
-from fixtures.survival.conduct import Campaign
-from fixtures.survival.experiments import programme
-from fixtures.survival.store import Experiments
 from fixtures.verdicts import RequirementInconclusive
-from tests.unit.fixtures.survival.double import PLAN, REGIONS, MemoryDatabase, stage
+from scenarios.survival.cache import Experiments
+from scenarios.survival.experiments import programme
+from scenarios.survival.runner import Campaign
+from tests.unit.scenarios.survival.double import PLAN, REGIONS, MemoryDatabase, stage
 
 PROJECT = Path(__file__).parents[2]
 WHOLE = Placement("instance", "instance", tuple(Replica(f"cockroachdb-0.{region}", region, True) for region in REGIONS))

@@ -50,9 +50,9 @@ def test_options_that_are_named_exist(page: Path, pytestconfig: pytest.Config) -
 def test_the_example_of_contributing_works(monkeypatch: pytest.MonkeyPatch) -> None:
     """The judge and its tests are run as they are printed; the check is compiled."""
     judge, tests, check, *_ = re.findall(r"^```python\n(.*?)^```", (ROOT / "CONTRIBUTING.md").read_text(), re.M | re.S)
-    module = ModuleType("analysis.mtu")
+    module = ModuleType("analysis.mtu.path_mtu")
     exec(judge, module.__dict__)
-    monkeypatch.setitem(sys.modules, "analysis.mtu", module)
+    monkeypatch.setitem(sys.modules, "analysis.mtu.path_mtu", module)
     names: dict[str, object] = {}
     exec(tests, names)
     printed = [value for name, value in names.items() if name.startswith("test_") and callable(value)]

@@ -20,10 +20,10 @@ from typing import Any
 
 import yaml
 
-from analysis.verdict import Outcome
-from provision.faults import Fault, FaultError, Planted
-from provision.lab.control import wait_for
-from provision.lab.faults import CATALOGUES
+from analysis.core.verdict import Outcome
+from lab.control import wait_for
+from lab.faults import CATALOGUES
+from lab.faults.model import Fault, FaultError, Planted
 from tools.prove import CONFIRM_WITHIN, REPORTS, TrialLab
 from tools.sweep.recording import FILE, Recording
 from tools.sweep.replay import sweep

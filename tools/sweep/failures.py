@@ -11,9 +11,9 @@ from typing import Any, TypeAlias
 
 from urllib3.exceptions import TimeoutError as HttpTimeoutError
 
-from probes.client import MARK, read_result
 from probes.cluster import Completed
-from probes.errors import ApiError, DeadlineExceeded, ExecFailed
+from probes.runtime.agent_client import MARK, read_result
+from probes.runtime.errors import ApiError, DeadlineExceeded, ExecFailed
 
 Failure: TypeAlias = Callable[[Any], Any]
 """A response is an HTTP body, a list of watch events, a `Completed`, an open stream, or an exception to raise."""
@@ -49,7 +49,7 @@ def _operations_fail(response: Any) -> Any:
 
 
 def _command_fails(name: str, response: Any) -> Any:
-    """One of the commands that `probes.cilium.ask_agent` batches into one exec ends with an error."""
+    """One of the commands that `probes.observers.cilium.api.ask_agent` batches into one exec ends with an error."""
     if isinstance(response, Exception):
         return response
     answer = rf"(?s)(\x1e{re.escape(name)}\n).*?\n\x1e=[^\x1e]*".encode()

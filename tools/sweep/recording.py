@@ -15,14 +15,14 @@ from unittest.mock import patch
 
 import pytest
 
-from analysis.fleet import Fleet
+from analysis.core.fleet import Fleet
 from fixtures.environment import current_fleet, live_source
 from fixtures.run import RUN
 from fixtures.selection import requirement_of
 from fixtures.serial import from_json, to_json
-from probes.deploy import ProbeSet
-from probes.mesh import Mesh
 from probes.observers import observe
+from probes.runtime.deploy import ProbeSet
+from probes.runtime.mesh import Mesh
 from tools.sweep.transport import Point, Responses, Transport
 
 FILE = "recording.pickle"

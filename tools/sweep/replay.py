@@ -12,11 +12,11 @@ from random import Random
 from typing import Any, NamedTuple
 from unittest.mock import Mock
 
-from analysis.once import once
-from analysis.plan import Plan
-from analysis.verdict import Outcome, Verdict
+from analysis.core.cache import once
+from analysis.core.plan import Plan
+from analysis.core.verdict import Outcome, Verdict
 from fixtures.verdicts import RequirementInconclusive
-from probes.mesh import Mesh
+from probes.runtime.mesh import Mesh
 from tools.sweep.failures import REPEAT
 from tools.sweep.recording import Recording
 from tools.sweep.transport import Point, Request, Transport

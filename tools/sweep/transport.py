@@ -29,10 +29,10 @@ from typing import Any, NamedTuple, TypeAlias
 import pytest
 from urllib3.exceptions import HTTPError
 
-from probes import outpost
-from probes.client import BOOT, agent_program
 from probes.cluster import Cluster
-from probes.errors import ApiError, ProbeError
+from probes.runtime import vantage_point
+from probes.runtime.agent_client import BOOT, agent_program
+from probes.runtime.errors import ApiError, ProbeError
 from tools.sweep.failures import INJECTED, REPEAT, Failure, failures_of
 
 Position: TypeAlias = tuple[str, ...]
@@ -102,7 +102,7 @@ class Transport:
                 (Cluster, "_exec", self._exec),
                 (Cluster, "converse", self._exec),
                 (Cluster, "start", self._stream),
-                (outpost, "_run", self._outpost),
+                (vantage_point, "_run", self._outpost),
                 (ThreadPoolExecutor, "submit", self._submit),
             ):
                 patch.setattr(owner, name, _around(getattr(owner, name), wrapper))

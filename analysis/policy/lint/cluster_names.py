@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from analysis.policy.cilium import read_policies
+from analysis.policy.cilium.evaluation import read_policies
 from analysis.policy.identity import CLUSTER, Identities
-from analysis.policy.label_selector import Operator, conflict, equals
 from analysis.policy.model import Engine, World
+from analysis.policy.selectors.label_selector import Operator, conflict, equals
 
 
 def under_each_name(world: World) -> Iterator[tuple[World, set[tuple[str, str]]]]:

@@ -5,21 +5,22 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 
-from analysis.policy import calico_rules, kubernetes
-from analysis.policy.calico_view import DEFAULT_PLACE, tier_place
-from analysis.policy.cilium_rules import units_of
-from analysis.policy.endpoint_labels import NAME, NAMESPACE_PREFIX, ORCHESTRATOR
-from analysis.policy.endpoint_labels import NAMESPACE as CALICO_NAMESPACE
+from analysis.policy.additive import Peers, PortSpan, Rule, Unit
+from analysis.policy.calico import rules as calico_rules
+from analysis.policy.calico.cluster_view import DEFAULT_PLACE, tier_place
+from analysis.policy.calico.endpoint_labels import NAME, NAMESPACE_PREFIX, ORCHESTRATOR
+from analysis.policy.calico.endpoint_labels import NAMESPACE as CALICO_NAMESPACE
+from analysis.policy.cilium.rules import units_of
 from analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED
-from analysis.policy.label_index import numbers_of
-from analysis.policy.label_selector import Operator, conflict, matches
-from analysis.policy.label_selector import Selector as LabelSelector
+from analysis.policy.kubernetes import network_policy
 from analysis.policy.model import Direction, Policy, PolicyKind, Protocol, World
-from analysis.policy.overlaps import Overlaps, demands_of
-from analysis.policy.satisfiable import satisfiable
-from analysis.policy.terms import Selector as CalicoSelector
-from analysis.policy.terms import both
-from analysis.policy.union import Peers, PortSpan, Rule, Unit
+from analysis.policy.selectors.label_index import numbers_of
+from analysis.policy.selectors.label_selector import Operator, conflict, matches
+from analysis.policy.selectors.label_selector import Selector as LabelSelector
+from analysis.policy.selectors.overlaps import Overlaps, demands_of
+from analysis.policy.selectors.satisfiable import satisfiable
+from analysis.policy.selectors.terms import Selector as CalicoSelector
+from analysis.policy.selectors.terms import both
 
 DNS_PORT = 53
 _DNS_POD = {"k8s-app": "kube-dns"}
@@ -140,7 +141,7 @@ def _views(policy: Policy, world: World, dead: Collection[tuple[str, str]]) -> I
     if policy.kind in _CALICO_KINDS:
         yield from _of_calico(policy, world, dead)
     elif policy.kind is PolicyKind.KUBERNETES_NETWORK_POLICY:
-        yield _of_unit(kubernetes.unit_of(policy, name), name, dead)
+        yield _of_unit(network_policy.unit_of(policy, name), name, dead)
     elif policy.kind in _CILIUM_KINDS:
         yield from (_of_unit(unit, name, dead) for unit in units_of(policy, name, world) if _selects_pods(unit))
 

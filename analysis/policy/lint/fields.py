@@ -12,8 +12,8 @@ from difflib import get_close_matches
 from enum import Enum
 from typing import Any, TypeAlias
 
-from analysis.policy.lint.complaint import Complaint
 from analysis.policy.lint.manifests import FieldPath, dotted
+from analysis.policy.lint.problem import Complaint
 from analysis.policy.read import CALICO_GROUPS, CILIUM_GROUP, CLUSTER_POLICY_GROUP, KUBERNETES_GROUP
 
 

@@ -9,10 +9,10 @@ import json
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from analysis.policy.endpoint_labels import NAME, NAMESPACE
-from analysis.policy.overlaps import demands_of
-from analysis.policy.selector import SelectorError, parse_selector
-from analysis.policy.terms import And, Equal, Selector
+from analysis.policy.calico.endpoint_labels import NAME, NAMESPACE
+from analysis.policy.selectors.overlaps import demands_of
+from analysis.policy.selectors.parser import SelectorError, parse_selector
+from analysis.policy.selectors.terms import And, Equal, Selector
 
 _SIDES = ("source", "destination")
 

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from textwrap import wrap
 from urllib.parse import quote
 
+from analysis.core.formatting import count, listed
 from analysis.policy.lint.findings import CHECKS, Finding, Level
 from analysis.policy.lint.run import Linted
-from analysis.words import count, listed
 
 _WIDTH = 110
 _INDENT = "  "

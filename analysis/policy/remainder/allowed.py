@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from analysis.policy.calico import CalicoEngine
-from analysis.policy.cilium import CiliumEngine
+from analysis.policy.calico.evaluation import CalicoEngine
+from analysis.policy.cilium.evaluation import CiliumEngine
 from analysis.policy.decide import Evaluator
 from analysis.policy.lint.manifests import dotted
 from analysis.policy.model import Direction, Endpoint, EndpointKind, PolicyKind
+from analysis.policy.remainder.additive import cilium_chains, kubernetes_chains
 from analysis.policy.remainder.calico import calico_chains
 from analysis.policy.remainder.flows import Chain
-from analysis.policy.remainder.union import cilium_chains, kubernetes_chains
 from analysis.policy.unmodelled import subject_may_select, unmodelled_fields, unmodelled_kinds
 
 

@@ -5,15 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 
-from analysis.policy import endpoint_labels as labels
-from analysis.policy.calico import VXLAN_PORT
-from analysis.policy.calico_rules import PROTOCOL_NUMBERS, Action, Rule, Side
-from analysis.policy.calico_view import ClusterView, Stage
+from analysis.policy.additive import WITH_PORTS
+from analysis.policy.calico import endpoint_labels as labels
+from analysis.policy.calico.cluster_view import ClusterView, Stage
+from analysis.policy.calico.evaluation import VXLAN_PORT
+from analysis.policy.calico.rules import PROTOCOL_NUMBERS, Action, Rule, Side
 from analysis.policy.identity import Identities
-from analysis.policy.label_index import numbers_of
 from analysis.policy.model import Direction, Endpoint, HostEndpoint, NetworkSet, Protocol, World
-from analysis.policy.nets import dual_stack
-from analysis.policy.ports import Ports
 from analysis.policy.remainder import flows
 from analysis.policy.remainder.flows import (
     ADDRESS,
@@ -28,8 +26,10 @@ from analysis.policy.remainder.flows import (
     over,
     within,
 )
-from analysis.policy.terms import Equal, Has, In, LabelTest, Selector
-from analysis.policy.union import WITH_PORTS
+from analysis.policy.selectors.label_index import numbers_of
+from analysis.policy.selectors.terms import Equal, Has, In, LabelTest, Selector
+from analysis.policy.sets.cidrs import dual_stack
+from analysis.policy.sets.ports import Ports
 
 _ATTRIBUTES = {
     labels.NAMESPACE: flows.NAMESPACE,

@@ -7,12 +7,12 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
-from analysis.policy.calico_rules import Action
-from analysis.policy.intervals import IntervalSet
+from analysis.policy.additive import WITH_PORTS
+from analysis.policy.calico.rules import Action
 from analysis.policy.model import Endpoint, Protocol
-from analysis.policy.nets import ALL_ADDRESSES, ALL_IPV6
-from analysis.policy.terms import All, And, Equal, Has, Not, Or, Selector, Within, both
-from analysis.policy.union import WITH_PORTS
+from analysis.policy.selectors.terms import All, And, Equal, Has, Not, Or, Selector, Within, both
+from analysis.policy.sets.cidrs import ALL_ADDRESSES, ALL_IPV6
+from analysis.policy.sets.intervals import IntervalSet
 
 # Numeric attributes. ADDRESS is the peer's; ICMP messages are numbered type * 256 + code.
 ADDRESS, OWN_IPV6 = "address", "own IPv6 address"

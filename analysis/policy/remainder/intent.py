@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from ipaddress import IPv4Address
 
-from analysis.plan import DATABASE, Plan, PolicyPlan
-from analysis.policy.effects import DNS_LABEL, DNS_PORT
+from analysis.core.plan import DATABASE, Plan, PolicyPlan
+from analysis.policy.calico.effects import DNS_LABEL, DNS_PORT
 from analysis.policy.identity import Identities, same_node
 from analysis.policy.model import Direction, Endpoint, EndpointKind, Protocol, World
 from analysis.policy.remainder import flows
 from analysis.policy.remainder.flows import ADDRESS, PORT, all_of, among, any_of, labelled, over
-from analysis.policy.terms import Equal, Has, NotIn, Selector
+from analysis.policy.selectors.terms import Equal, Has, NotIn, Selector
 
 NODE_LOCAL_DNS = IPv4Address("169.254.20.10")
 """The customary address of NodeLocal DNSCache."""

@@ -6,13 +6,13 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from ipaddress import IPv4Address
 
-from analysis.plan import Plan
+from analysis.core.plan import Plan
 from analysis.policy.identity import SPECIAL_ENTITIES, Identities
 from analysis.policy.model import Endpoint, EndpointKind, Engine, World
-from analysis.policy.nets import ALL_ADDRESSES, ALL_IPV6, dual_stack
 from analysis.policy.remainder import flows
 from analysis.policy.remainder.flows import ADDRESS, KIND, all_of, among, any_of, within
-from analysis.policy.terms import Equal, Has, In, Not, NotIn, Selector
+from analysis.policy.selectors.terms import Equal, Has, In, Not, NotIn, Selector
+from analysis.policy.sets.cidrs import ALL_ADDRESSES, ALL_IPV6, dual_stack
 
 _KINDS = {EndpointKind.POD: flows.POD, EndpointKind.EXTERNAL: flows.WORLD}
 _ANY_POD = all_of(Equal(KIND, flows.POD), Has(flows.HYPOTHETICAL), Has(flows.NAMESPACE), Has(flows.ACCOUNT))

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 
-from analysis.members import database_of
-from analysis.plan import Plan
+from analysis.core.plan import Plan
+from analysis.formation.members import database_of
+from analysis.policy.additive import WITH_PORTS
 from analysis.policy.decide import Evaluator
 from analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, Protocol, World
 from analysis.policy.remainder import flows
@@ -14,9 +15,8 @@ from analysis.policy.remainder.flows import all_of, among, any_of, over
 from analysis.policy.remainder.peers import Peers, pinned
 from analysis.policy.remainder.search import Excess
 from analysis.policy.remainder.witness import Witness, find_witness
-from analysis.policy.satisfiable import UndecidedError, keys_of
-from analysis.policy.terms import Selector
-from analysis.policy.union import WITH_PORTS
+from analysis.policy.selectors.satisfiable import UndecidedError, keys_of
+from analysis.policy.selectors.terms import Selector
 
 _SENDABLE = all_of(
     flows.IPV4,

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
-from analysis.members import database_of
-from analysis.plan import DATABASE, Plan
+from analysis.core.plan import DATABASE, Plan
+from analysis.formation.members import database_of
 from analysis.policy.decide import Evaluator
 from analysis.policy.model import Direction, Endpoint, World
 from analysis.policy.remainder.allowed import chains_of, not_modelled
@@ -15,8 +15,8 @@ from analysis.policy.remainder.flows import UNRESOLVED, all_of, allowed_by_rule,
 from analysis.policy.remainder.intent import intended
 from analysis.policy.remainder.peers import Peers
 from analysis.policy.remainder.witness import PACKETS, Witness, find_witness
-from analysis.policy.satisfiable import UndecidedError, keys_of, solve
-from analysis.policy.terms import Selector
+from analysis.policy.selectors.satisfiable import UndecidedError, keys_of, solve
+from analysis.policy.selectors.terms import Selector
 
 
 @dataclass(frozen=True)

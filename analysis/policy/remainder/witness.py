@@ -6,18 +6,18 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address
 
-from analysis.policy.calico_rules import ALL_ICMP
-from analysis.policy.intervals import IntervalSet
+from analysis.core.formatting import listed
+from analysis.policy.additive import WITH_PORTS
+from analysis.policy.calico.rules import ALL_ICMP
 from analysis.policy.model import Endpoint, Protocol
-from analysis.policy.nets import ALL_ADDRESSES, ALL_IPV6, address_at, dual_stack
-from analysis.policy.ports import LAST_PORT
 from analysis.policy.remainder import flows
 from analysis.policy.remainder.flows import ADDRESS, PORT, PROTOCOL, all_of, among, none_of, over, within
 from analysis.policy.remainder.peers import pinned
-from analysis.policy.satisfiable import keys_of, solve
-from analysis.policy.terms import Selector
-from analysis.policy.union import WITH_PORTS
-from analysis.words import listed
+from analysis.policy.selectors.satisfiable import keys_of, solve
+from analysis.policy.selectors.terms import Selector
+from analysis.policy.sets.cidrs import ALL_ADDRESSES, ALL_IPV6, address_at, dual_stack
+from analysis.policy.sets.intervals import IntervalSet
+from analysis.policy.sets.ports import LAST_PORT
 
 _PORTS = IntervalSet(((1, LAST_PORT),))
 _DOMAINS = {

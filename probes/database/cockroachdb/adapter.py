@@ -9,7 +9,9 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, TypeVar
 
-from analysis.dns import zone_of
+from analysis.core.fleet import DatabaseAccess, Fleet
+from analysis.core.plan import DatabasePlan
+from analysis.dns.config import zone_of
 from analysis.facts import (
     COCKROACHDB,
     DatabaseNode,
@@ -21,16 +23,14 @@ from analysis.facts import (
     ReplicationCount,
 )
 from analysis.facts import Database as DatabaseFacts
-from analysis.fleet import DatabaseAccess, Fleet
-from analysis.plan import DatabasePlan
 from probes.database import large_rows, small_rows
 from probes.database.cockroachdb import console, statements
-from probes.database.cockroachdb.arrival import COUNTED_WITHIN, at_rest, in_transit, patiently
 from probes.database.cockroachdb.console import Console
+from probes.database.cockroachdb.rebalancing import COUNTED_WITHIN, at_rest, in_transit, patiently
 from probes.database.cockroachdb.release import Release, parse_release, tier
 from probes.database.cockroachdb.statements import Ask
 from probes.database.dialer import Dialer
-from probes.database.port import Database, DatabaseError, Limits, SessionError
+from probes.database.interface import Database, DatabaseError, Limits, SessionError
 from probes.database.session import SqlSession, login, open_connection
 from probes.database.workload import DATABASE, TABLES, openings
 

@@ -11,9 +11,9 @@ import socket
 import ssl
 from collections.abc import Mapping
 
-from analysis.plan import DatabasePlan
+from analysis.core.plan import DatabasePlan
 from probes.database.dialer import Dialer
-from probes.database.port import DatabaseError
+from probes.database.interface import DatabaseError
 
 _SAMPLE = re.compile(r"^(?P<name>[A-Za-z_:][\w:]*)(?:\{(?P<labels>[^}]*)\})? (?P<value>\S+)")
 

@@ -10,12 +10,12 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from datetime import timedelta
 
+from analysis.core.plan import DatabasePlan
 from analysis.facts import InitTrial
-from analysis.members import Member
-from analysis.plan import DatabasePlan
-from probes.client import Execs
+from analysis.formation.members import Member
 from probes.cluster import KubeObject
-from probes.errors import ProbeError
+from probes.runtime.agent_client import Execs
+from probes.runtime.errors import ProbeError
 
 WITHIN = timedelta(seconds=30)
 PROGRAM = "/cockroach/cockroach"

@@ -23,7 +23,7 @@ from analysis.facts import (
     ZoneConfiguration,
 )
 from probes.database.cockroachdb.release import Release, tier
-from probes.database.port import DatabaseError
+from probes.database.interface import DatabaseError
 
 Rows: TypeAlias = Sequence[Mapping[str, Any]]
 Ask: TypeAlias = Callable[[str], Rows]

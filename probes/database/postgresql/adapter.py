@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING
 
 from analysis.facts import POSTGRESQL, NodeRole, NodeSight
 from analysis.facts import Database as DatabaseFacts
-from analysis.members import Member, database_of, planned_members
+from analysis.formation.members import Member, database_of, planned_members
 from probes.database.https import Reply, ask
-from probes.database.port import DatabaseError, Limits, SessionError
+from probes.database.interface import DatabaseError, Limits, SessionError
 from probes.database.postgresql import patroni
 from probes.database.session import SqlSession, login, open_connection
 from probes.database.workload import ADMINISTRATION, DATABASE, TABLES, openings
@@ -23,7 +23,7 @@ from probes.database.workload import ADMINISTRATION, DATABASE, TABLES, openings
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from analysis.fleet import Fleet
+    from analysis.core.fleet import Fleet
     from probes.database.dialer import Dialer
 
 ASK_WITHIN = timedelta(seconds=3)
@@ -61,7 +61,7 @@ class _Search:
 
 
 class PostgreSQL:
-    """See `probes.database.port.Database`. Safe to use from many threads."""
+    """See `probes.database.interface.Database`. Safe to use from many threads."""
 
     engine = POSTGRESQL
 

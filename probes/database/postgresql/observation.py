@@ -10,7 +10,7 @@ from datetime import timedelta
 from statistics import fmean
 from typing import TYPE_CHECKING
 
-from analysis.dns import zone_of
+from analysis.dns.config import zone_of
 from analysis.facts import (
     POSTGRESQL,
     Crossing,
@@ -25,14 +25,14 @@ from analysis.facts import (
     SurvivalGoal,
 )
 from analysis.facts import Database as DatabaseFacts
-from analysis.members import Member
-from probes.clocks import read_rounds
+from analysis.formation.members import Member
 from probes.database import large_rows, small_rows
-from probes.database.port import DatabaseError
+from probes.database.concurrency import at_once
+from probes.database.interface import DatabaseError
 from probes.database.postgresql import patroni
 from probes.database.session import SqlSession
-from probes.database.together import at_once
 from probes.database.workload import ADMINISTRATION, DATABASE
+from probes.runtime.clocks import read_rounds
 
 if TYPE_CHECKING:
     from probes.database.postgresql.adapter import PostgreSQL

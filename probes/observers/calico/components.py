@@ -7,15 +7,15 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from analysis.facts import Component, Components, Datapath, Gap, Link, Pool
-from probes.calico import calico_group, calico_namespace, calico_objects
 from probes.cluster import Cluster, KubeObject
-from probes.deploy import ProbeSet
-from probes.errors import ApiError, ProbeError
-from probes.mesh import Mesh
 from probes.observers.calico.addressing import read_pool
-from probes.observers.kernel import observe_kernels
-from probes.observers.workloads import read_workload
-from probes.permissions import CALICO_WORKLOADS, OPERATOR_GROUP
+from probes.observers.calico.api import calico_group, calico_namespace, calico_objects
+from probes.observers.control_plane.workloads import read_workload
+from probes.observers.routing.kernel import observe_kernels
+from probes.runtime.deploy import ProbeSet
+from probes.runtime.errors import ApiError, ProbeError
+from probes.runtime.mesh import Mesh
+from probes.runtime.permissions import CALICO_WORKLOADS, OPERATOR_GROUP
 
 NO_TABLE = 0
 """Of a node's kernel only the devices are wanted."""

@@ -5,12 +5,12 @@ from __future__ import annotations
 from ipaddress import IPv4Address, IPv4Network
 
 from analysis.facts import ClusterIdentity, Gap, MeshConfiguration, NodeOverride, Peering
-from probes.calico import calico_group, calico_node_pods, calico_objects
 from probes.cluster import Cluster, KubeObject
-from probes.deploy import ProbeSet
-from probes.errors import ProbeError
-from probes.mesh import Mesh
-from probes.observers.dns import observe_forwards
+from probes.observers.calico.api import calico_group, calico_node_pods, calico_objects
+from probes.observers.dns.resolution import observe_forwards
+from probes.runtime.deploy import ProbeSet
+from probes.runtime.errors import ProbeError
+from probes.runtime.mesh import Mesh
 
 DEFAULT_AS = 64512
 AS_ANNOTATION = "projectcalico.org/ASNumber"

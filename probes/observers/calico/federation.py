@@ -18,7 +18,8 @@ from http import HTTPStatus
 from ipaddress import IPv4Address
 from typing import Any
 
-from analysis.expectation import mesh_name
+from analysis.core.formatting import listed
+from analysis.core.plan import Plan
 from analysis.facts import (
     Access,
     AccessTrial,
@@ -30,19 +31,13 @@ from analysis.facts import (
     StoreCertificate,
     StoreContent,
 )
-from analysis.plan import Plan
-from analysis.words import listed
-from probes.calico import calico_group, calico_objects
-from probes.client import AgentRun, run_agent
+from analysis.routing.expected import mesh_name
 from probes.cluster import Cluster, KubeObject
-from probes.deploy import ProbePod, ProbeSet
-from probes.errors import ApiError, ProbeError
-from probes.mesh import Mesh
+from probes.observers.calico.api import calico_group, calico_objects
 from probes.observers.calico.services import FEDERATED, observe_services
-from probes.observers.knocks import Place, observe_knocks
-from probes.permissions import CALICO_NAMESPACES
-from probes.spanning import OwnService, declare_service, try_service, withdraw_service
-from probes.tls import (
+from probes.observers.control_plane.global_service import OwnService, declare_service, try_service, withdraw_service
+from probes.observers.control_plane.tcp_connect import Place, observe_knocks
+from probes.observers.tls.handshakes import (
     Door,
     let_in,
     load_certificates,
@@ -51,6 +46,11 @@ from probes.tls import (
     throwaway_credential,
     tls_operation,
 )
+from probes.runtime.agent_client import AgentRun, run_agent
+from probes.runtime.deploy import ProbePod, ProbeSet
+from probes.runtime.errors import ApiError, ProbeError
+from probes.runtime.mesh import Mesh
+from probes.runtime.permissions import CALICO_NAMESPACES
 
 API_SERVER_PORT = 6443
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"

@@ -10,12 +10,12 @@ from ipaddress import IPv4Address, IPv4Network, summarize_address_range
 from typing import Any
 
 from analysis.facts import FilterSet, Forwarding, Gap
-from probes.calico import CONTAINER, calico_node_pods
 from probes.cluster import Cluster, KubeObject
-from probes.deploy import ProbeSet
-from probes.errors import ProbeError
-from probes.mesh import Mesh
-from probes.observers.kernel import observe_kernels
+from probes.observers.calico.api import CONTAINER, calico_node_pods
+from probes.observers.routing.kernel import observe_kernels
+from probes.runtime.deploy import ProbeSet
+from probes.runtime.errors import ProbeError
+from probes.runtime.mesh import Mesh
 
 WITHIN = timedelta(seconds=20)
 SET_PREFIX = "cali40"

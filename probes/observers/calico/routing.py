@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from analysis.bird import BirdParseError, parse_protocols, parse_routes
 from analysis.facts import Gap, RibRoute, Routing, Session
-from probes.calico import CONTAINER, calico_node_pods
+from analysis.parsers.bird import BirdParseError, parse_protocols, parse_routes
 from probes.cluster import Cluster, KubeObject
-from probes.deploy import ProbePod, ProbeSet
-from probes.errors import ExecFailed, PodGone, ProbeError
-from probes.mesh import Mesh
+from probes.observers.calico.api import CONTAINER, calico_node_pods
+from probes.runtime.deploy import ProbePod, ProbeSet
+from probes.runtime.errors import ExecFailed, PodGone, ProbeError
+from probes.runtime.mesh import Mesh
 
 SEPARATOR = "--- routes ---"
 _CLIENT = "birdcl -r -s /var/run/calico/bird.ctl show"

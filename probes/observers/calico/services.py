@@ -10,13 +10,13 @@ from collections import Counter
 from collections.abc import Iterator
 from ipaddress import IPv4Address
 
-from analysis.expectation import mesh_name
 from analysis.facts import Gap, GlobalService
+from analysis.routing.expected import mesh_name
 from probes.cluster import Cluster, KubeObject
-from probes.deploy import OWNED, ProbePod, ipv4_of
-from probes.errors import ProbeError
-from probes.mesh import Mesh
-from probes.spanning import Kind
+from probes.observers.control_plane.global_service import Kind
+from probes.runtime.deploy import OWNED, ProbePod, ipv4_of
+from probes.runtime.errors import ProbeError
+from probes.runtime.mesh import Mesh
 
 SELECTOR = "federation.tigera.io/serviceSelector"
 CHOSEN = "meshproof/federated-as"

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from ipaddress import IPv4Address, IPv4Network
 
+from analysis.core.cidr import read_address
 from analysis.facts import Addressing, Block, Gap, Pool
-from analysis.prefixes import read_address
-from probes.cilium import cilium_objects, config_map
 from probes.cluster import Cluster, KubeObject
-from probes.deploy import ProbeSet
-from probes.errors import ProbeError
-from probes.mesh import Mesh
+from probes.observers.cilium.api import cilium_objects, config_map
 from probes.observers.observer import joined
-from probes.permissions import CILIUM_CONFIG
+from probes.runtime.deploy import ProbeSet
+from probes.runtime.errors import ProbeError
+from probes.runtime.mesh import Mesh
+from probes.runtime.permissions import CILIUM_CONFIG
 
 POOL_KEY, SIZE_KEY = "cluster-pool-ipv4-cidr", "cluster-pool-ipv4-mask-size"
 DEFAULT_BLOCK_SIZE = 24

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from analysis.cilium import AgentStatus, parse_status
 from analysis.facts import ClusterIdentity, Gap, MeshConfiguration
-from probes.cilium import agents_of, ask_agent, config_map
+from analysis.parsers.cilium import AgentStatus, parse_status
 from probes.cluster import Cluster
-from probes.deploy import ProbeSet
-from probes.errors import ProbeError
-from probes.mesh import Mesh
-from probes.observers.dns import observe_forwards
-from probes.permissions import CILIUM_CONFIG
+from probes.observers.cilium.api import agents_of, ask_agent, config_map
+from probes.observers.dns.resolution import observe_forwards
+from probes.runtime.deploy import ProbeSet
+from probes.runtime.errors import ProbeError
+from probes.runtime.mesh import Mesh
+from probes.runtime.permissions import CILIUM_CONFIG
 
 STATUS = {"status": '"$cilium" status -o json'}
 ASKED_AT_MOST = 3

@@ -2,7 +2,8 @@
 
 Every agent is asked once for all it knows, and so is KVStoreMesh where there is one. One agent of each region then uses
 the stores of the others as it is meant to, and as it must not; a probe in each region knocks at their doors as a
-stranger (`probes.observers.cilium.stores`), and connects to a service that spans them (`probes.spanning`).
+stranger (`probes.observers.cilium.kvstore`), and connects to a service that spans them
+(`probes.observers.control_plane.global_service`).
 """
 
 from __future__ import annotations
@@ -13,7 +14,9 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
-from analysis.cilium import (
+from analysis.core.plan import Plan
+from analysis.facts import Federation, Gap, KnownIdentity, KnownNode, NodeHealth, RemoteCluster
+from analysis.parsers.cilium import (
     IDENTITY_BITS,
     ListedIdentity,
     ListedNode,
@@ -24,20 +27,18 @@ from analysis.cilium import (
     parse_nodes,
     parse_status,
 )
-from analysis.expectation import mesh_name
-from analysis.facts import Federation, Gap, KnownIdentity, KnownNode, NodeHealth, RemoteCluster
-from analysis.plan import Plan
-from probes.cilium import AgentPod, Answer, agent_on, all_agents, ask_agent, ask_agents
+from analysis.routing.expected import mesh_name
 from probes.cluster import Cluster
-from probes.deploy import ProbePod, ProbeSet
-from probes.errors import ProbeError
-from probes.mesh import Mesh
+from probes.observers.cilium.api import AgentPod, Answer, agent_on, all_agents, ask_agent, ask_agents
 from probes.observers.cilium.identities import Listings, missing_identities
+from probes.observers.cilium.kvstore import observe_stores
 from probes.observers.cilium.kvstoremesh import observe_readers
 from probes.observers.cilium.services import GLOBAL, observe_services
 from probes.observers.cilium.settings import READ_SETTINGS, StoreSetting, read_files, read_settings
-from probes.observers.cilium.stores import observe_stores
-from probes.spanning import declare_service, try_service, withdraw_service
+from probes.observers.control_plane.global_service import declare_service, try_service, withdraw_service
+from probes.runtime.deploy import ProbePod, ProbeSet
+from probes.runtime.errors import ProbeError
+from probes.runtime.mesh import Mesh
 
 T = TypeVar("T")
 

@@ -12,17 +12,17 @@ from dataclasses import replace
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network
 
-from analysis.cilium import IpcacheEntry, ListedNode, parse_ipcache, parse_nodes, parse_tunnels
+from analysis.core.cidr import PrefixTable
+from analysis.core.plan import Encapsulation, Plan
 from analysis.facts import FibRoute, Forwarding, Gap
 from analysis.facts.forwarding import FROM_CILIUM_MAPS
-from analysis.plan import Encapsulation, Plan
-from analysis.prefixes import PrefixTable
-from probes.cilium import AgentPod, Answer, agent_on, all_agents, ask_agent, ask_agents, ipcache_question
+from analysis.parsers.cilium import IpcacheEntry, ListedNode, parse_ipcache, parse_nodes, parse_tunnels
 from probes.cluster import Cluster
-from probes.deploy import ProbePod, ProbeSet
-from probes.errors import ProbeError
-from probes.mesh import Mesh
-from probes.observers.kernel import MAIN_TABLE, observe_kernels
+from probes.observers.cilium.api import AgentPod, Answer, agent_on, all_agents, ask_agent, ask_agents, ipcache_question
+from probes.observers.routing.kernel import MAIN_TABLE, observe_kernels
+from probes.runtime.deploy import ProbePod, ProbeSet
+from probes.runtime.errors import ProbeError
+from probes.runtime.mesh import Mesh
 
 HOST_DEVICE = "cilium_host"
 TUNNEL_DEVICES = {Encapsulation.VXLAN: "cilium_vxlan", Encapsulation.GENEVE: "cilium_geneve"}

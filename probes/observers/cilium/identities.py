@@ -10,11 +10,11 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import TypeAlias
 
-from analysis.cilium import ListedIdentity
-from analysis.expectation import mesh_name
-from analysis.plan import Plan
-from analysis.words import NodeKey
-from probes.polling import poll
+from analysis.core.formatting import NodeKey
+from analysis.core.plan import Plan
+from analysis.parsers.cilium import ListedIdentity
+from analysis.routing.expected import mesh_name
+from probes.runtime.polling import poll
 
 Listings: TypeAlias = Mapping[NodeKey, Sequence[ListedIdentity]]
 """The output of `cilium-dbg identity list`, by the agent's region and node."""

@@ -16,16 +16,16 @@ from datetime import timedelta
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509 import Certificate
 
-from analysis.cilium import RemoteStatus, parse_remotes
-from analysis.expectation import mesh_name
 from analysis.facts import Gap, RemoteSetting
-from analysis.kvstoremesh import StoreReport, parse_report
-from probes.cilium import Answer, cilium_pods
+from analysis.parsers.cilium import RemoteStatus, parse_remotes
+from analysis.parsers.kvstoremesh import StoreReport, parse_report
+from analysis.routing.expected import mesh_name
 from probes.cluster import Cluster, KubeObject
-from probes.errors import ProbeError
-from probes.mesh import Mesh
+from probes.observers.cilium.api import Answer, cilium_pods
 from probes.observers.cilium.settings import FOLDER, StoreSetting, host_aliases, place_of
-from probes.tls import fingerprint, load_certificates
+from probes.observers.tls.handshakes import fingerprint, load_certificates
+from probes.runtime.errors import ProbeError
+from probes.runtime.mesh import Mesh
 
 SELECTOR = "k8s-app=clustermesh-apiserver"
 CONTAINER = "kvstoremesh"

@@ -8,16 +8,16 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from ipaddress import IPv4Address
 
-from analysis.cilium import ListedService, parse_services
+from analysis.core.cidr import PrefixTable
 from analysis.facts import Gap, GlobalService, KnownNode
-from analysis.prefixes import PrefixTable
-from probes.cilium import AgentPod, agent_on, ask_agent, config_map
+from analysis.parsers.cilium import ListedService, parse_services
 from probes.cluster import Cluster, KubeObject
-from probes.deploy import OWNED, ProbePod
-from probes.errors import ProbeError
-from probes.mesh import Mesh
-from probes.permissions import CILIUM_CONFIG
-from probes.spanning import Kind
+from probes.observers.cilium.api import AgentPod, agent_on, ask_agent, config_map
+from probes.observers.control_plane.global_service import Kind
+from probes.runtime.deploy import OWNED, ProbePod
+from probes.runtime.errors import ProbeError
+from probes.runtime.mesh import Mesh
+from probes.runtime.permissions import CILIUM_CONFIG
 
 SERVICES = {"services": '"$cilium" service list -o json'}
 GLOBAL_ANNOTATIONS = ("service.cilium.io/global", "io.cilium/global-service")

@@ -15,12 +15,12 @@ from urllib.parse import urlsplit
 
 import yaml
 
-from analysis.cilium import CiliumParseError
+from analysis.core.cidr import read_address
 from analysis.facts import RemoteSetting
-from analysis.prefixes import read_address
-from probes.cilium import AgentPod
+from analysis.parsers.cilium import CiliumParseError
 from probes.cluster import KubeObject
-from probes.tls import fingerprint, load_certificates
+from probes.observers.cilium.api import AgentPod
+from probes.observers.tls.handshakes import fingerprint, load_certificates
 
 FOLDER = "/var/lib/cilium/clustermesh"
 READ_SETTINGS = (

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from pydantic import Field, StrictBool
 
-from analysis.fleet import DEFAULT_FULL_MESH_LIMIT
+from analysis.core.fleet import DEFAULT_FULL_MESH_LIMIT
 from provision.environment.sections.section import Section
 from provision.environment.values import (
     Address,

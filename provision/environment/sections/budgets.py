@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from analysis.plan import Budgets
+from analysis.core.plan import Budgets
 from provision.environment.sections.section import Section
 from provision.environment.values import Duration, Ratio
 

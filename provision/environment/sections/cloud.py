@@ -10,7 +10,7 @@ from typing import Annotated, Any
 from pydantic import BeforeValidator, Field, StrictBool
 
 from analysis.facts import RouteTarget
-from analysis.flows import ICMP, TCP, UDP
+from analysis.underlay.security_groups.flow_sets import ICMP, TCP, UDP
 from provision.environment.sections.section import Section
 from provision.environment.values import Address, Network, PortRange, Whole, Word, wrong
 

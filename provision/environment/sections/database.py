@@ -7,7 +7,7 @@ from typing import Annotated, Literal, Self
 
 from pydantic import Field
 
-from analysis.plan import DatabasePlan
+from analysis.core.plan import DatabasePlan
 from provision.environment.sections.section import Section
 from provision.environment.values import (
     Cpu,

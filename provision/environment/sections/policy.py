@@ -6,7 +6,7 @@ from typing import Self
 
 from pydantic import Field, StrictBool
 
-from analysis.plan import AllowedFlow, PolicyPlan, PolicyRole
+from analysis.core.plan import AllowedFlow, PolicyPlan, PolicyRole
 from provision.environment.sections.section import Section
 from provision.environment.values import DnsLabel, LabelKey, Ports, Selector, Word
 

@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field, StrictBool
 
+from lab.topology import DatabaseTimers, PolicyPeers, Timers
 from provision.bootstrap.spec import ClusterSpec, Distribution
 from provision.environment.sections.section import Section
 from provision.environment.values import (
@@ -22,7 +23,6 @@ from provision.environment.values import (
     Whole,
     Word,
 )
-from provision.lab.topology import DatabaseTimers, PolicyPeers, Timers
 
 
 class AttachSettings(Section):

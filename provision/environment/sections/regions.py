@@ -6,7 +6,8 @@ from typing import Annotated, Literal
 
 from pydantic import Field, StrictBool
 
-from analysis.plan import Cni, Encapsulation, UnderlayPlan
+from analysis.core.plan import Cni, Encapsulation, UnderlayPlan
+from lab.topology import REFLECTOR_LABEL
 from provision.environment.sections.section import Section
 from provision.environment.values import (
     Address,
@@ -22,7 +23,6 @@ from provision.environment.values import (
     Whole,
     Word,
 )
-from provision.lab.topology import REFLECTOR_LABEL
 
 
 class RouteReflectors(Section):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from analysis.plan import Encapsulation, Plan
+from analysis.core.plan import Encapsulation, Plan
 from provision.cloud.ec2 import Ec2, Json, client
 from provision.environment.sections.provider import AwsSettings
 from provision.errors import ProvisionError

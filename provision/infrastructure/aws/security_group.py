@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from ipaddress import IPv4Network
 
-from analysis.plan import Cni, Encapsulation, Plan, RegionPlan
-from analysis.security import CILIUM_VXLAN_PORT, GENEVE_PORT, VXLAN_PORT
+from analysis.core.plan import Cni, Encapsulation, Plan, RegionPlan
+from analysis.underlay.security_groups.evaluation import CILIUM_VXLAN_PORT, GENEVE_PORT, VXLAN_PORT
 from provision.cloud.ec2 import Ec2, Json
 
 PROBE_PORTS = (20257, 20258)

@@ -10,8 +10,8 @@ from ipaddress import IPv4Address, IPv4Network
 from math import ceil, comb
 from typing import TypeVar
 
-from analysis.flows import ANYWHERE
-from analysis.plan import Encapsulation, Plan
+from analysis.core.plan import Encapsulation, Plan
+from analysis.underlay.security_groups.flow_sets import ANYWHERE
 from provision.bootstrap.spec import Host
 from provision.cloud.ec2 import Ec2, Json, tags_of
 from provision.environment.sections.provider import AwsSettings

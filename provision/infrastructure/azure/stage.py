@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TypeVar
 
-from analysis.plan import Plan, RegionPlan
+from analysis.core.plan import Plan, RegionPlan
 from provision.bootstrap.spec import Host
 from provision.cloud.az import Az
 from provision.environment.sections.provider import AzureSettings

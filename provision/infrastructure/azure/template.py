@@ -8,7 +8,7 @@ from ipaddress import IPv4Address
 from math import ceil
 from typing import Any
 
-from analysis.plan import Plan, RegionPlan
+from analysis.core.plan import Plan, RegionPlan
 from provision.environment.sections.provider import AzureSettings
 from provision.environment.values import write_port_range
 from provision.infrastructure import GIB, SSH_USER, planned_nodes

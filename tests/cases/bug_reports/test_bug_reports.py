@@ -12,17 +12,18 @@ from types import SimpleNamespace
 
 import pytest
 
-from analysis import cilium, facts, kvstoremesh
-from analysis.fleet import Fleet
+from analysis import facts
+from analysis.core.fleet import Fleet
+from analysis.parsers import cilium, kvstoremesh
 from fixtures.serial import from_json
-from probes.cilium import AgentPod, Answer
 from probes.database.cockroachdb import statements
 from probes.database.cockroachdb.release import parse_release
-from probes.errors import ProbeError
-from probes.observers.cilium import addressing, federation, forwarding, settings, stores
-from provision.cloud.aws_answers import networks_of
+from probes.observers.cilium import addressing, federation, forwarding, kvstore, settings
+from probes.observers.cilium.api import AgentPod, Answer
+from probes.runtime.errors import ProbeError
+from provision.cloud.aws_facts import networks_of
 from tests.cases.harness import ROOT, as_param, judge, plan_of, read_case
-from tests.unit.analysis import database_world
+from tests.unit.analysis.formation import database_world
 
 AGENT = AgentPod("eastus", "crdb-eastus-node1", {"spec": {}})
 """The agent whose output a case replaces."""
@@ -72,12 +73,12 @@ def agent(case):
         seen = replace(seen, identities=(*of_other_nodes(seen.identities), *new))
     if "store" in output:  # further keys in the etcd of westus
         parts = {"state": answer("{}"), "cache": answer("{}"), "config": answer(output["store"])}
-        new = stores.counted_content(mesh.plan, "westus", parts, CLUSTER_ID_SHIFT)
+        new = kvstore.counted_content(mesh.plan, "westus", parts, CLUSTER_ID_SHIFT)
         seen = replace(seen, contents=(*seen.contents, *new))
     if "chain" in output:  # what the etcd of westus presents, leaf first
         chain = ["".join(body.split()) for body in output["chain"].split("-----")[2::4]]
         setting = settings.StoreSetting(seen.settings[0], "", output["trusted"])
-        shown = stores.shown_certificate("westus", setting, {"certificate": chain[0], "chain": chain})
+        shown = kvstore.shown_certificate("westus", setting, {"certificate": chain[0], "chain": chain})
         seen = replace(seen, certificates=(shown, *(one for one in seen.certificates if one.region != "westus")))
     mesh.federation = seen
     return mesh.judge

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from provision.cloud.aws_answers import networks_of
-from provision.lab.topology import aws_calico
+from lab.topology import aws_calico
+from provision.cloud.aws_facts import networks_of
 from tests.cases.harness import read_case
 
 HERE = Path(__file__).parent

@@ -6,7 +6,7 @@ import json
 import re
 from types import SimpleNamespace
 
-from probes.errors import ApiError
+from probes.runtime.errors import ApiError
 
 
 def merged(old, patch):

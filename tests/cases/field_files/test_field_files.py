@@ -17,18 +17,18 @@ import pytest
 import yaml
 from cryptography import x509
 
-from analysis import coredns
+from analysis.dns import coredns
 from analysis.facts import Database, DatabaseDoor, DatabaseNode, Dns, Endpoint, Gap, Presented, Tls
 from analysis.policy import model
 from analysis.policy.__main__ import main as policy_command
 from analysis.policy.decide import Evaluator
 from analysis.policy.read import ApiObject, world_from
-from probes.certificates import describe
-from probes.mesh import Mesh
-from probes.observers.database_members import list_members
-from probes.observers.database_workloads import observe_database_workloads
-from probes.observers.dns import list_dns, questions_of, read_answer
-from probes.observers.tls_keys import observe_files, observe_secrets
+from probes.observers.dns.resolution import list_dns, questions_of, read_answer
+from probes.observers.formation.members import list_members
+from probes.observers.formation.workloads import observe_database_workloads
+from probes.observers.tls.certificates import describe
+from probes.observers.tls.secrets import observe_files, observe_secrets
+from probes.runtime.mesh import Mesh
 from tests.cases.field_files.fake_cluster import FakeCluster, merged
 from tests.cases.harness import as_param, judge, plan_of, read_case
 from tests.unit.probes.certificate_authority import CertificateAuthority

@@ -10,7 +10,7 @@ from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
-from analysis.bird import parse_protocols, parse_routes
+from analysis.core.plan import Encapsulation
 from analysis.facts import (
     Addressing,
     Block,
@@ -24,11 +24,11 @@ from analysis.facts import (
     Routing,
     Session,
 )
-from analysis.plan import Encapsulation
+from analysis.parsers.bird import parse_protocols, parse_routes
 from probes.observers.calico.addressing import read_blocks, read_pool
 from probes.observers.calico.configuration import read_identity, read_peering
 from probes.observers.calico.forwarding import read_sets
-from probes.observers.kernel import read_links, read_routes
+from probes.observers.routing.kernel import read_links, read_routes
 from tests.unit.analysis.world import perfect
 
 DESIGNED = perfect(nodes=2)

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.rootcause import BREAKS, Violation, follows_from, locate
+from analysis.diagnosis.root_cause import BREAKS, Violation, follows_from, locate
 from tests.cases.real_calico.captured_mesh import DESIGNED, REGIONS
 from tests.unit.analysis.judges import verdicts
 from tests.unit.analysis.test_suites_cover_catalogue import catalogue

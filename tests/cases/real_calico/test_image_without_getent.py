@@ -5,10 +5,10 @@ from ipaddress import IPv4Address
 
 import pytest
 
+from analysis.dns.resolution import judge_short_names
 from analysis.facts import DatabaseMember, Dns
-from analysis.names import judge_short_names
-from probes.observers.dns import MEMBER_SCRIPT, read_member
-from provision.lab.topology import aws_calico
+from lab.topology import aws_calico
+from probes.observers.dns.resolution import MEMBER_SCRIPT, read_member
 
 
 @pytest.mark.parametrize(

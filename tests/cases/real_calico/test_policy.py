@@ -11,16 +11,16 @@ from pathlib import Path
 
 import pytest
 
+from analysis.core.plan import DATABASE, Waiver
+from analysis.core.verdict import Outcome
+from analysis.core.waivers import apply_waivers
 from analysis.facts import Gap, Party, PolicyEndpoint, PolicyObject, ProbeOutcome, WitnessProbe
-from analysis.plan import DATABASE, Waiver
-from analysis.policy.judging.disagreement import find_disagreements
-from analysis.policy.judging.kept_out import judge_destinations, judge_other_ports, judge_strangers
-from analysis.policy.judging.let_in import judge_clients, judge_console_port, judge_database_ports
-from analysis.policy.judging.over_time import judge_new_connections
-from analysis.verdict import Outcome
-from analysis.waivers import apply_waivers
-from tests.unit.analysis.policy.judging import policy_world as world
-from tests.unit.analysis.policy.judging.policy_world import EAST, MIDDLE, PARTICIPANTS, PLAN, REGIONS, WEST
+from analysis.policy.judges.allowed import judge_clients, judge_console_port, judge_database_ports
+from analysis.policy.judges.denied import judge_destinations, judge_other_ports, judge_strangers
+from analysis.policy.judges.disagreement import find_disagreements
+from analysis.policy.judges.propagation import judge_new_connections
+from tests.unit.analysis.policy.judges import policy_world as world
+from tests.unit.analysis.policy.judges.policy_world import EAST, MIDDLE, PARTICIPANTS, PLAN, REGIONS, WEST
 
 CLOSED = (judge_other_ports, judge_strangers, judge_destinations)
 OPEN = (judge_database_ports, judge_console_port, judge_clients, judge_new_connections)

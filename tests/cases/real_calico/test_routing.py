@@ -7,19 +7,19 @@ from unittest.mock import Mock
 
 import pytest
 
-from analysis.addressing import borrowable_address
-from analysis.bird import BirdParseError, parse_protocols, parse_routes
-from analysis.convergence import judge_followed
+from analysis.addressing.allocation import borrowable_address
+from analysis.core.plan import Encapsulation
+from analysis.core.verdict import Outcome
 from analysis.facts import Gap, Pod, ProbeProtocol, RibRoute
-from analysis.plan import Encapsulation
-from analysis.verdict import Outcome
-from analysis.wire import judge_no_bare_pods
-from fixtures.churn import Churn
+from analysis.mtu.encapsulation import judge_no_bare_pods
+from analysis.parsers.bird import BirdParseError, parse_protocols, parse_routes
+from analysis.routing.convergence import judge_followed
 from probes.observers.calico.components import read_datapath
+from scenarios.pod_churn import Churn
 from suites.routing.test_convergence import claim_and_release
 from tests.cases.real_calico.captured_mesh import DESIGNED, EAST, NODES, OHIO, PLAN, capture, mesh
-from tests.unit.analysis import test_wire as on_wire
 from tests.unit.analysis.judges import JUDGES
+from tests.unit.analysis.mtu import test_encapsulation as on_wire
 from tests.unit.analysis.world import address, gone, lose, network, where
 
 MET, VIOLATED, INCONCLUSIVE = Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE

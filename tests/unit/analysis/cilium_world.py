@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network
 
+from analysis.core.plan import Budgets, Cni, DatabasePlan, EgressTarget, Encapsulation, Plan, RegionPlan
 from analysis.facts import (
     Access,
     AccessTrial,
@@ -52,7 +53,6 @@ from analysis.facts import (
     StoreKnock,
 )
 from analysis.facts.forwarding import FROM_CILIUM_MAPS
-from analysis.plan import Budgets, Cni, DatabasePlan, EgressTarget, Encapsulation, Plan, RegionPlan
 from tests.unit.analysis.world import TCP_PORT, World, packet_sizes
 
 NAMES = ("eastus", "westus", "northeurope")

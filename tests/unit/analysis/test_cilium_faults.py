@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from analysis.core.verdict import Outcome
 from analysis.facts import (
     Access,
     ClusterIdentity,
@@ -21,7 +22,6 @@ from analysis.facts import (
     RemoteSetting,
     StoreContent,
 )
-from analysis.verdict import Outcome
 from tests.unit.analysis.cilium_world import CLUSTER_DNS, TUNNEL, cluster, perfect_cilium
 from tests.unit.analysis.judges import Fault, having, verdicts
 from tests.unit.analysis.world import World, address, gone, lose, network, where

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from analysis.core.verdict import Outcome
 from analysis.facts import (
     Block,
     Endpoint,
@@ -23,7 +24,6 @@ from analysis.facts import (
     RibRoute,
     Session,
 )
-from analysis.verdict import Outcome
 from tests.unit.analysis.judges import Fault, having, verdicts
 from tests.unit.analysis.world import TUNNEL, address, gone, lose, network, perfect, where
 

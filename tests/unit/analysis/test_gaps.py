@@ -6,8 +6,8 @@ from dataclasses import fields, replace
 
 import pytest
 
+from analysis.core.verdict import Outcome
 from analysis.facts import Gap, ProbeOutcome, ProbeProtocol
-from analysis.verdict import Outcome
 from tests.unit.analysis.judges import JUDGES, verdicts
 from tests.unit.analysis.world import gone, perfect
 

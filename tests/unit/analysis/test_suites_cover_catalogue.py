@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 import yaml
 
-from analysis.catalogue import parse_catalogue
-from analysis.fleet import Capability, Fleet
-from provision.lab.profiles import PROFILES
-from provision.lab.topology import TOPOLOGIES
+from analysis.core.catalogue import parse_catalogue
+from analysis.core.fleet import Capability, Fleet
+from lab.profiles import PROFILES
+from lab.topology import TOPOLOGIES
 
 SUITES = Path(__file__).parents[3] / "suites"
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from analysis.core.fleet import Fleet
+from analysis.core.verdict import Outcome
 from analysis.facts import Gap
-from analysis.fleet import Fleet
-from analysis.verdict import Outcome
 from fixtures.facts import FactStore
 from fixtures.serial import from_json
 from tools.sweep.recording import FIXTURES

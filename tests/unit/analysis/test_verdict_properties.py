@@ -10,9 +10,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from analysis.core.plan import Encapsulation
+from analysis.core.verdict import Outcome
 from analysis.facts import Network, ProbeOutcome
-from analysis.plan import Encapsulation
-from analysis.verdict import Outcome
 from tests.unit.analysis.judges import JUDGES, having, verdicts
 from tests.unit.analysis.test_faults import FAULTS, PERFECT
 from tests.unit.analysis.world import gone, perfect

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Address, IPv4Network
 
+from analysis.core.plan import Plan
 from analysis.facts import (
     Addressing,
     AgentHealth,
@@ -47,8 +48,7 @@ from analysis.facts import (
     ServiceProbe,
     Session,
 )
-from analysis.plan import Plan
-from provision.lab.topology import LabNode, LabTopology, aws_calico
+from lab.topology import LabNode, LabTopology, aws_calico
 
 TUNNEL = "vxlan.calico"
 TCP_PORT = 30123

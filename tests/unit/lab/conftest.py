@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from provision.lab import seed
-from provision.lab.calico.resources import (
+from lab import seed
+from lab.calico.resources import (
     CalicoCluster,
     read_all,
     read_bgp_configuration,
@@ -15,7 +15,7 @@ from provision.lab.calico.resources import (
     read_node,
     read_pool,
 )
-from provision.lab.topology import LabTopology, aws_calico
+from lab.topology import LabTopology, aws_calico
 
 
 @pytest.fixture(scope="session")

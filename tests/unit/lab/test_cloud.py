@@ -6,8 +6,8 @@ from ipaddress import IPv4Address, IPv4Network
 import pytest
 
 from analysis.facts import RouteTarget, SecurityRule
-from provision.lab import cloud, cloud_facts
-from provision.lab.topology import aws_calico, azure_cilium
+from lab import cloud, cloud_facts
+from lab.topology import aws_calico, azure_cilium
 
 AWS, AZURE = aws_calico("drawn", nodes=2), azure_cilium("drawn", nodes=2)
 OPERATOR, ANYBODY = (IPv4Network("198.51.100.20/32"),), (IPv4Network("0.0.0.0/0"),)

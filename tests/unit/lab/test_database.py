@@ -3,10 +3,10 @@
 import pytest
 import yaml
 
+from analysis.core.plan import DatabasePlan
 from analysis.facts import COCKROACHDB, POSTGRESQL
-from analysis.plan import DatabasePlan
-from provision.lab import database
-from provision.lab.topology import DatabaseTimers, aws_calico, azure_cilium
+from lab import database
+from lab.topology import DatabaseTimers, aws_calico, azure_cilium
 
 PAUSE = "pause"
 LAB = aws_calico("unit")

@@ -13,8 +13,8 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from cryptography.x509.oid import ExtendedKeyUsageOID, ExtensionOID, NameOID
 
 from analysis.facts import COCKROACHDB
-from provision.lab.database.certificates import create, database_access
-from provision.lab.topology import aws_calico
+from lab.database.certificates import create, database_access
+from lab.topology import aws_calico
 
 LAB = aws_calico("unit", database=True)
 REGION, OTHER = LAB.regions[0].name, LAB.regions[1].name

@@ -4,9 +4,9 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from provision.lab.dns.records import zone_file
-from provision.lab.dns.server import ARGUMENTS, FORWARDS, UNANSWERED, files
-from provision.lab.dns.translation import PIECE, CorefileError, translate
+from lab.dns.records import zone_file
+from lab.dns.server import ARGUMENTS, FORWARDS, UNANSWERED, files
+from lab.dns.translation import PIECE, CorefileError, translate
 
 DNS = IPv4Address("172.20.0.10")
 RESOLVER = "nameserver 198.51.100.53\nsearch example.com\n"

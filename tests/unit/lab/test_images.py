@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from provision.lab import host
-from provision.lab.database import standin
-from provision.lab.host import LabUnavailableError, coredns_program, coredns_version, etcd_program
-from provision.lab.images import UnknownImageError, container_argv, container_programs
+from lab import host
+from lab.database import standin
+from lab.host import LabUnavailableError, coredns_program, coredns_version, etcd_program
+from lab.images import UnknownImageError, container_argv, container_programs
 
 
 def test_the_containers_own_command_comes_first():

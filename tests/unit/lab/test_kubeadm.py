@@ -6,11 +6,11 @@ import tarfile
 import pytest
 
 from analysis.facts import COCKROACHDB
+from lab import cgroups
+from lab.host import IMAGES_VARIABLE, database_engine
+from lab.kubeadm import images, workloads
+from lab.topology import kubeadm
 from provision.errors import ProvisionError
-from provision.lab import cgroups
-from provision.lab.host import IMAGES_VARIABLE, database_engine
-from provision.lab.kubeadm import images, workloads
-from provision.lab.topology import kubeadm
 
 
 def test_cgroup_v1_groups_go_below_the_callers_own(tmp_path):

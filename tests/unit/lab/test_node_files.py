@@ -1,8 +1,8 @@
 """What is a node's own on a machine that all nodes share."""
 
-from provision.lab import node_files
-from provision.lab.kube.kubelet.pods import own_programs
-from provision.lab.topology import azure_cilium
+from lab import node_files
+from lab.kube.kubelet.pods import own_programs
+from lab.topology import azure_cilium
 
 
 def test_every_node_has_files_that_set_its_kernel_at_a_reboot(tmp_path, monkeypatch):

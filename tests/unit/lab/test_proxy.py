@@ -2,8 +2,8 @@
 
 from ipaddress import IPv4Address, IPv4Network
 
-from provision.lab.proxy import proxy_table, service_ports
-from provision.lab.spanning import FarEndpoint
+from lab.global_services import FarEndpoint
+from lab.proxy import proxy_table, service_ports
 
 PODS = IPv4Network("192.168.0.0/18")
 

@@ -5,10 +5,10 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from analysis.plan import Cni
-from provision.lab import seed
-from provision.lab.roles import verifier_roles
-from provision.lab.topology import aws_calico
+from analysis.core.plan import Cni
+from lab import seed
+from lab.rbac import verifier_roles
+from lab.topology import aws_calico
 
 
 def named(objects, kind):

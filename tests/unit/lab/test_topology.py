@@ -5,8 +5,8 @@ from itertools import combinations
 
 import pytest
 
-from analysis.plan import Cni
-from provision.lab.topology import SIMULATED, TOPOLOGIES, Timers, azure_cilium, topology_from_spec, vtep_mac
+from analysis.core.plan import Cni
+from lab.topology import SIMULATED, TOPOLOGIES, Timers, azure_cilium, topology_from_spec, vtep_mac
 
 
 def test_the_second_profile_has_the_published_figures():

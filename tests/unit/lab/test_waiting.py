@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from provision.lab.waiting import until_in_shell, wait_until
+from lab.waiting import until_in_shell, wait_until
 
 
 def test_what_does_not_come_is_named() -> None:

@@ -15,12 +15,12 @@ from datetime import timedelta
 import pytest
 from aiohttp import WSMsgType, web
 
-from analysis.fleet import Capability, ClusterHandle, Fleet
-from probes.client import run_agent
+from analysis.core.fleet import Capability, ClusterHandle, Fleet
+from lab.topology import aws_calico
 from probes.cluster import Cluster, Completed
-from probes.errors import ApiError
-from probes.mesh import Mesh
-from provision.lab.topology import aws_calico
+from probes.runtime.agent_client import run_agent
+from probes.runtime.errors import ApiError
+from probes.runtime.mesh import Mesh
 
 WITHIN = timedelta(seconds=10)
 

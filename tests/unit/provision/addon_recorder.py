@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 import yaml
 
-from analysis.fleet import ClusterHandle
+from analysis.core.fleet import ClusterHandle
 from provision.addons.stage import install_addons
 from provision.environment.model import Environment
 from provision.provider import NoProgress
@@ -18,7 +18,7 @@ from provision.steps import StepContext, StepRunner
 from tests.cases.field_files.fake_cluster import merged
 
 ROOT = Path(__file__).parents[3]
-COREFILES = ROOT / "tests/unit/analysis/corefiles"
+COREFILES = ROOT / "tests/unit/analysis/dns/corefiles"
 KINDS = ("calico", "cilium", "native")
 
 

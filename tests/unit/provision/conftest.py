@@ -4,8 +4,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from analysis.fleet import ClusterHandle, Fleet
-from provision.lab.topology import aws_calico
+from analysis.core.fleet import ClusterHandle, Fleet
+from lab.topology import aws_calico
 
 
 @pytest.fixture

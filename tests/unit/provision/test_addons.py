@@ -11,15 +11,15 @@ from itertools import product
 import pytest
 from cryptography import x509
 
-from analysis import coredns
+from analysis.core.verdict import Outcome
+from analysis.dns import coredns
 from analysis.facts import Addressing
 from analysis.policy import model
 from analysis.policy.__main__ import main as policy_command
 from analysis.policy.decide import Evaluator
 from analysis.policy.read import ApiObject, world_from
 from analysis.policy.remainder.search import remainder
-from analysis.pools import judge_remote_pools
-from analysis.verdict import Outcome
+from analysis.routing.ip_pools import judge_remote_pools
 from probes.observers.calico.addressing import read_pool
 from provision.addons import cockroachdb, dns, network_sets, policy, storage
 from provision.addons.stage import required_tools, with_database_access

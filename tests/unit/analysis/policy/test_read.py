@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from analysis.core.plan import Plan
 from analysis.facts import LabelledNamespace, NamedService, Policies, PolicyEndpoint, PolicyObject, RemoteKnowledge
-from analysis.plan import Plan
 from analysis.policy.decide import Evaluator
 from analysis.policy.model import Endpoint, EndpointKind, Engine, Flow, PolicyKind, Protocol
 from analysis.policy.read import world_of

@@ -15,10 +15,10 @@ from analysis.policy.remainder.allowed import chains_of
 from analysis.policy.remainder.peers import Peers
 from analysis.policy.remainder.probing import labels_to_probe, probe_flow
 from analysis.policy.remainder.search import remainder
-from analysis.policy.satisfiable import keys_of, solve
-from tests.unit.analysis.policy import test_calico_naive as calico
-from tests.unit.analysis.policy import test_union_properties as union
-from tests.unit.analysis.policy.judging.policy_world import EAST, PLAN, address
+from analysis.policy.selectors.satisfiable import keys_of, solve
+from tests.unit.analysis.policy import test_additive_properties as union
+from tests.unit.analysis.policy.calico import test_against_reference as calico
+from tests.unit.analysis.policy.judges.policy_world import EAST, PLAN, address
 from tests.unit.analysis.policy.vectors import flow_vectors
 
 INGRESS, EGRESS = Direction

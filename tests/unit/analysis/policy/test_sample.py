@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.policy.effects import DnsEffect, Effect, effects_of
+from analysis.policy.calico.effects import DnsEffect, Effect, effects_of
 from analysis.policy.model import Engine, Policy, PolicyKind, Tier, World
 from analysis.policy.sample import SAMPLE, SAMPLE_REGION, read_sample
 from tests.unit.analysis.policy.vectors import dead_rule_vectors, document, library_policy

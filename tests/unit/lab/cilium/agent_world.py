@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from ipaddress import IPv4Address, IPv4Network
 
-from provision.lab.cilium.state import (
+from lab.cilium.state import (
     AddressHealth,
     AgentState,
     Backend,

@@ -14,14 +14,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from provision.lab.cilium import api, keys, picture
-from provision.lab.cilium.dbg import program
-from provision.lab.cilium.endpoints import ClusterIdentity, IdentityAllocator, LocalEndpoints
-from provision.lab.cilium.mounts import FolderWatch, SettingsMounts
-from provision.lab.cilium.names import CLUSTERMESH_SECRET, REMOTE_SECRET
-from provision.lab.cilium.store import contents
-from provision.lab.cilium.watch import CILIUM_ENDPOINTS, CILIUM_IDENTITIES, NAMESPACE
-from provision.lab.kube.client import AlreadyExists
+from lab.cilium import api, cluster_view, keys
+from lab.cilium.clustermesh_apiserver import contents
+from lab.cilium.dbg import program
+from lab.cilium.endpoints import ClusterIdentity, IdentityAllocator, LocalEndpoints
+from lab.cilium.mounts import FolderWatch, SettingsMounts
+from lab.cilium.names import CLUSTERMESH_SECRET, REMOTE_SECRET
+from lab.cilium.watch import CILIUM_ENDPOINTS, CILIUM_IDENTITIES, NAMESPACE
+from lab.kube.client import AlreadyExists
 from tests.unit.lab.cilium.agent_world import EAST
 
 EAST_CLUSTER = ClusterIdentity(EAST, 1)
@@ -193,7 +193,7 @@ def test_a_global_service_has_the_backends_that_other_clusters_share():
         for name, shared in (("shared", True), ("kept", False))
     }
     west = SimpleNamespace(knowledge=SimpleNamespace(services=told))
-    (entry,) = picture.services(cluster, EAST, [west])
+    (entry,) = cluster_view.services(cluster, EAST, [west])
     assert entry.backends == (backend,)
 
 

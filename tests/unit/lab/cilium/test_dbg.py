@@ -7,9 +7,9 @@ from dataclasses import replace
 
 import pytest
 
-from provision.lab.cilium.dbg import health as health_forms
-from provision.lab.cilium.dbg.command import render_list, render_status
-from provision.lab.cilium.dbg.commandline import parse
+from lab.cilium.dbg import health as health_forms
+from lab.cilium.dbg.command import render_list, render_status
+from lab.cilium.dbg.commandline import parse
 from tests.unit.lab.cilium.agent_world import NORTH, NOW, VERSIONS, WEST, agent_state, health
 
 

@@ -7,9 +7,9 @@ from dataclasses import replace
 
 import pytest
 
-from provision.lab.cilium.dbg.command import render_list
-from provision.lab.cilium.dbg.commandline import parse
-from provision.lab.cilium.state import PolicyEntry
+from lab.cilium.dbg.command import render_list
+from lab.cilium.dbg.commandline import parse
+from lab.cilium.state import PolicyEntry
 from tests.unit.lab.cilium.agent_world import VERSIONS, agent_state
 
 SPEC = {

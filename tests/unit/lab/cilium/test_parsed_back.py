@@ -5,7 +5,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from analysis.cilium import (
+from analysis.parsers.cilium import (
     CiliumParseError,
     parse_health,
     parse_identities,
@@ -15,10 +15,10 @@ from analysis.cilium import (
     parse_status,
     parse_tunnels,
 )
-from provision.lab.cilium.dbg import health, lists, status
-from provision.lab.cilium.dbg.command import render_list, render_version
-from provision.lab.cilium.dbg.commandline import parse
-from provision.lab.cilium.dbg.status import StatusOptions
+from lab.cilium.dbg import health, lists, status
+from lab.cilium.dbg.command import render_list, render_version
+from lab.cilium.dbg.commandline import parse
+from lab.cilium.dbg.status import StatusOptions
 from tests.unit.lab.cilium.agent_world import EAST, NORTH, NOW, VERSIONS, WEST, agent_state
 
 SHAPES = ("json", "text")

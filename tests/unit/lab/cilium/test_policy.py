@@ -6,11 +6,11 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from provision.lab.cilium.policy.known import Known
-from provision.lab.cilium.policy.model import Dialect, Direction, PolicyError
-from provision.lab.cilium.policy.reading import read_policy
-from provision.lab.cilium.policy.translation import LocalPod, Mode, Settings, translate
-from provision.lab.policy.rules import Action, Match
+from lab.cilium.policy.known import Known
+from lab.cilium.policy.model import Dialect, Direction, PolicyError
+from lab.cilium.policy.reading import read_policy
+from lab.cilium.policy.translation import LocalPod, Mode, Settings, translate
+from lab.policy.rules import Action, Match
 
 EAST, WEST = "crdb-cilium-eastus", "crdb-cilium-westus"
 OLD, NEW = Dialect(EAST, (1, 16), False), Dialect(EAST, (1, 19), True)

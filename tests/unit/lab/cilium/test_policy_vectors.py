@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 import yaml
 
-from provision.lab.cilium.policy.known import Known
-from provision.lab.cilium.policy.kubernetes import read_network_policy
-from provision.lab.cilium.policy.model import Dialect, Direction
-from provision.lab.cilium.policy.reading import read_policy
-from provision.lab.cilium.policy.translation import LocalPod, Settings, translate
-from provision.lab.policy.rules import Action, Chain, Match
+from lab.cilium.policy.known import Known
+from lab.cilium.policy.kubernetes import read_network_policy
+from lab.cilium.policy.model import Dialect, Direction
+from lab.cilium.policy.reading import read_policy
+from lab.cilium.policy.translation import LocalPod, Settings, translate
+from lab.policy.rules import Action, Chain, Match
 
 VECTORS = Path(__file__).parents[2] / "analysis" / "policy" / "vectors.yaml"
 READERS = {"cilium", "ccnp", "knp"}

@@ -10,14 +10,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from provision.lab.cilium import keys, wire
-from provision.lab.cilium.connection import RefusedError
-from provision.lab.cilium.endpoints import ClusterIdentity, identity_labels
-from provision.lab.cilium.etcd import KeyValue, Range, StoreChange, prefix_end
-from provision.lab.cilium.health import checksum
-from provision.lab.cilium.remote import ClusterIds, Knowledge
-from provision.lab.cilium.settings import EtcdSettings, SettingsError, read_settings
-from provision.lab.cilium.state import Backend, NodeSource
+from lab.cilium import keys, wire
+from lab.cilium.connection import RefusedError
+from lab.cilium.endpoints import ClusterIdentity, identity_labels
+from lab.cilium.etcd import KeyValue, Range, StoreChange, prefix_end
+from lab.cilium.health import checksum
+from lab.cilium.remote import ClusterIds, Knowledge
+from lab.cilium.settings import EtcdSettings, SettingsError, read_settings
+from lab.cilium.state import Backend, NodeSource
 from tests.unit.lab.cilium.agent_world import WEST, node
 
 

@@ -17,9 +17,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 from tenacity import retry, stop_after_delay, wait_fixed
 
-from analysis.fleet import DatabaseAccess
+from analysis.core.fleet import DatabaseAccess
+from lab.host import LabUnavailableError, postgresql_programs
 from probes.database.session import login, open_connection
-from provision.lab.host import LabUnavailableError, postgresql_programs
 
 HOST = "cockroachdb-0.cockroachdb.us-east-1.svc.cluster.local"
 SETTINGS = """

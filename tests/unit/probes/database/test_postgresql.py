@@ -5,12 +5,12 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from analysis.core.fleet import Capability, ClusterHandle, DatabaseAccess, Fleet
 from analysis.facts import NodeRole
-from analysis.fleet import Capability, ClusterHandle, DatabaseAccess, Fleet
+from lab.topology import aws_calico
 from probes.database.https import Reply
-from probes.database.port import DatabaseError
+from probes.database.interface import DatabaseError
 from probes.database.postgresql import connect, observation, patroni
-from provision.lab.topology import aws_calico
 
 NOW = datetime(2026, 11, 22, 12, 0, tzinfo=UTC)
 REGIONS = ("us-east-1", "us-east-2", "us-west-1")

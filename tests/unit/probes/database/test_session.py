@@ -10,7 +10,7 @@ from datetime import timedelta
 import pytest
 
 from analysis.history.operation import Act, Result
-from probes.database.port import SessionError
+from probes.database.interface import SessionError
 from probes.database.session import SqlSession, login, open_connection
 from probes.database.workload import TABLES, openings
 

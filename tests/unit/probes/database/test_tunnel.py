@@ -11,12 +11,12 @@ from types import SimpleNamespace
 import pytest
 from aiohttp import WSMsgType
 
-from analysis.fleet import Capability, DatabaseAccess, Fleet
-from analysis.plan import DatabasePlan
+from analysis.core.fleet import Capability, DatabaseAccess, Fleet
+from analysis.core.plan import DatabasePlan
+from lab.topology import aws_calico
 from probes.database.tunnel import Tunnels
-from probes.deploy import ProbePod, ProbeSet
-from probes.mesh import Mesh
-from provision.lab.topology import aws_calico
+from probes.runtime.deploy import ProbePod, ProbeSet
+from probes.runtime.mesh import Mesh
 
 EAST = "us-east-1"
 V4_ONLY = ("v4.channel.k8s.io",)

@@ -1,0 +1,1 @@
+"""MESH-CP: judges for CNI components, Calico federation and Cilium Cluster Mesh."""

@@ -1,0 +1,1 @@
+"""Root cause analysis across the verdicts of one run."""

@@ -1,0 +1,1 @@
+"""NET-DNS: judges for the cluster DNS configuration and cross-cluster name resolution."""

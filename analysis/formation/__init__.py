@@ -1,0 +1,1 @@
+"""DB-FORM: judges for database membership, scheduling and replica placement."""

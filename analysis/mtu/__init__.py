@@ -1,0 +1,1 @@
+"""NET-MTU: judges for path MTU and tunnel encapsulation."""

@@ -1,0 +1,1 @@
+"""Parsers for the output and configuration of BIRD, Cilium and CoreDNS."""

@@ -1,0 +1,1 @@
+"""Semantics of Calico network policy: tiers, ordered rules and selectors."""

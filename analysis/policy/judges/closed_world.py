@@ -1,0 +1,130 @@
+"""NET-POL-007, 011, 013: the remainder of the policy objects, as violations and gaps."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from ipaddress import IPv4Address
+
+from analysis.core.cache import once
+from analysis.core.formatting import gap_findings
+from analysis.core.plan import DATABASE, Plan
+from analysis.core.verdict import Finding
+from analysis.facts import Enforcement, Gap, Participant, Party, Policies, WitnessProbe
+from analysis.policy.judges.coverage import planned_pod
+from analysis.policy.judges.intent import intent_of
+from analysis.policy.judges.labels import database_pods
+from analysis.policy.model import Direction, EndpointKind, Engine, World
+from analysis.policy.read import world_of
+from analysis.policy.remainder.flows import DEFAULT_ALLOW
+from analysis.policy.remainder.search import Excess, Remainder, remainder
+
+_INPUTS = ("objects", "endpoints", "namespaces", "accounts", "services", "settings")
+_EXPECTED = "the policy objects to allow only what policy.allow declares"
+
+
+def remainder_findings(
+    plan: Plan, policies: Policies, enforcement: Enforcement, direction: Direction | None
+) -> tuple[list[Finding], list[Finding]]:
+    """Violations and gaps from what the objects allow beyond the intent.
+
+    An excess is a violation whether or not its witness got through: the other end's policy may stop it today. It is a
+    gap if something unread or unmodelled could deny it, unless the witness did get through.
+
+    Args:
+        plan: with the intent.
+        policies: the objects and today's pods.
+        enforcement: for the probes of witnesses.
+        direction: of flows with peers outside the database; None for both directions between database pods.
+    """
+    world, found = remainder_of(policies, plan, probe_addresses(enforcement.participants))
+    may_federate = world.engine is Engine.CALICO and not world.options.federation
+    unread = [gap for gap in policies.gaps if gap.concerns(*_INPUTS) or (may_federate and gap.concerns("knowledge"))]
+    unknown = [each for each in found.unknown if direction in (None, each.direction)]
+    gaps = [
+        *gap_findings(unread),
+        *(Finding(_subject(each.cluster, each.direction), _EXPECTED, each.reason) for each in unknown),
+    ]
+    uncertain = {(each.cluster, each.direction) for each in unknown if each.may_deny}
+    probes = {(each.region, each.direction, each.rule, each.internal): each for each in enforcement.witnesses}
+    violations = []
+    for excess in found.excess:
+        if direction is not (None if excess.internal else excess.direction):
+            continue
+        probe = probes.get((excess.pod.cluster, excess.direction.value, excess.rule, excess.internal))
+        certain = (excess.pod.cluster, excess.direction) not in uncertain and _observed(
+            plan, excess, unread, enforcement
+        )
+        if certain or (probe and probe.arrived):
+            violations.append(_finding(excess, probe))
+        elif not any(gap.region == excess.pod.cluster and gap.concerns("objects") for gap in unread):
+            gaps.append(_finding(excess, probe))
+    return violations, gaps
+
+
+def probe_addresses(participants: Iterable[Participant]) -> frozenset[IPv4Address]:
+    """Addresses of the probe pods with a role, which a controller may have put into a network set."""
+    return frozenset(each.address for each in participants if each.party is Party.ROLE)
+
+
+@once
+def remainder_of(policies: Policies, plan: Plan, transient: frozenset[IPv4Address]) -> tuple[World, Remainder]:
+    """The world of the facts and its remainder. A region without database pods is judged by a planned one."""
+    world = world_of(policies, plan)
+    role = next((each for each in intent_of(plan).roles if each.name == DATABASE), None)
+    if role is None:
+        return world, Remainder()
+    members = {(pod.region, pod.namespace, pod.name) for pod in database_pods(plan, policies)}
+    database = [
+        pod
+        for pod in world.endpoints
+        if pod.labels.get(role.key) == role.value or (pod.cluster, pod.namespace, pod.name) in members
+    ]
+    planned = [
+        replace(planned_pod(plan, region.name), address=region.pod_cidr[-1])
+        for region in plan.regions
+        if all(pod.cluster != region.name for pod in database)
+    ]
+    world = replace(world, endpoints=(*world.endpoints, *planned))
+    return world, remainder(plan, world, [*database, *planned], transient.union(policies.transient))
+
+
+def _observed(plan: Plan, excess: Excess, unread: list[Gap], enforcement: Enforcement) -> bool:
+    """Whether everything that the witness rests on was read: the pod's cluster, and who has the peer's address."""
+    witness = excess.witness
+    if enforcement.ipv6 and witness.address.version == 6:  # the IPv6 addresses of pods are not read
+        return False
+    regions = {excess.pod.cluster, *(each.name for each in plan.regions if witness.address in each.pod_cidr)}
+    return not any(gap.region in (*regions, "") for gap in unread)
+
+
+def _subject(cluster: str, direction: Direction) -> str:
+    return f"{direction.value} of the database pods of {cluster}"
+
+
+def _finding(excess: Excess, probe: WitnessProbe | None) -> Finding:
+    pod, witness = excess.pod, excess.witness
+    ends = [excess.peer, f"{pod.namespace}/{pod.name}"]
+    source, target = ends if excess.direction is Direction.INGRESS else ends[::-1]
+    allows, cause = f"rule {excess.rule} allows", "the rule is wider than the intent, or policy.allow lacks an entry"
+    if excess.rule == DEFAULT_ALLOW:
+        allows, cause = "no policy denies", "no enforced policy isolates the pod in this direction, or a Pass skips it"
+    if pod.kind is EndpointKind.HOST_POD:
+        cause = "the pod uses hostNetwork, and network policy does not apply to it"
+    # Waivers match the subject: without rule and ports, accepting one flow would accept every later one.
+    return Finding(
+        f"{_subject(pod.cluster, excess.direction)}: {allows} undeclared {witness.extent}",
+        _EXPECTED,
+        f"witness: {source} -> {target}, {witness.packet}; {_live(probe)}",
+        cause,
+    )
+
+
+def _live(probe: WitnessProbe | None) -> str:
+    if probe is None:
+        return "not probed"
+    if probe.arrived is None:
+        return f"not probed: {probe.detail}"
+    if probe.arrived:
+        return f"confirmed by a probe ({probe.detail})"
+    return f"a probe got no answer ({probe.detail}): the other end's policy or the network may stop it today"

@@ -1,0 +1,112 @@
+"""Kubernetes' and Cilium's rules as sets of flows: the symbolic counterpart of `analysis.policy.additive.Matcher`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from analysis.policy import identity
+from analysis.policy.additive import Peers, PortSpan, Rule
+from analysis.policy.calico.rules import Action
+from analysis.policy.cilium.evaluation import CiliumEngine
+from analysis.policy.kubernetes.network_policy import KubernetesEngine
+from analysis.policy.model import Direction, Endpoint, Protocol, World
+from analysis.policy.remainder import flows
+from analysis.policy.remainder.flows import EVERY, KIND, Chain, Match, all_of, any_of, constant, none_of, over, within
+from analysis.policy.selectors.label_selector import Operator, Requirement
+from analysis.policy.selectors.terms import Equal, Has, In, Selector
+from analysis.policy.sets.cidrs import dual_stack
+from analysis.policy.sets.intervals import IntervalSet
+
+_ACTIONS = {"Accept": Action.ALLOW, "Pass": Action.PASS}
+_ATTRIBUTES = {
+    identity.NAMESPACE: flows.NAMESPACE,
+    identity.CLUSTER: flows.CLUSTER,
+    identity.SERVICE_ACCOUNT: flows.ACCOUNT,
+}
+_WORLD = Equal(KIND, flows.WORLD)
+_NODES = In(KIND, frozenset({flows.HOST, flows.NODE}))
+_RESERVED = {
+    "world-ipv4": all_of(_WORLD, flows.IPV4),
+    "world-ipv6": all_of(_WORLD, flows.IPV6),
+    "kube-apiserver": all_of(any_of(_NODES, _WORLD), Has(flows.API_SERVER)),
+}
+"""Reserved labels that are not simply the peer's kind."""
+
+
+def kubernetes_chains(world: World, engine: KubernetesEngine, pod: Endpoint, direction: Direction) -> Iterator[Chain]:
+    """The Admin tier, NetworkPolicy and the Baseline tier, as they apply to a pod."""
+    translator = _Translator(world, pod, EVERY)
+
+    def tier(name: str) -> Chain:
+        rules = engine.cluster_policies.rules(name, pod, direction)
+        return Chain(tuple(translator.rule(rule, _ACTIONS.get(action, Action.DENY)) for action, rule in rules), False)
+
+    standing = engine.index.standing(pod, direction)
+    yield tier("Admin")
+    yield Chain(tuple(translator.rule(rule, Action.ALLOW) for rule in standing.allowances), standing.isolated)
+    yield tier("Baseline")
+
+
+def cilium_chains(world: World, engine: CiliumEngine, pod: Endpoint, direction: Direction) -> Iterator[Chain]:
+    """The deny rules, then the allow rules, that apply to a pod."""
+    options = world.options_of(pod.cluster)
+    if options.enforcement_mode == "never":
+        return
+    by_cidr = any_of(_WORLD, _NODES) if "nodes" in options.cidr_match_mode.split(",") else _WORLD
+    translator, standing = _Translator(world, pod, by_cidr), engine.index.standing(pod, direction)
+    yield Chain(tuple(translator.rule(rule, Action.DENY) for rule in standing.denials), drops=False)
+    isolated = standing.isolated or options.enforcement_mode == "always"
+    yield Chain(tuple(translator.rule(rule, Action.ALLOW) for rule in standing.allowances), isolated)
+
+
+@dataclass(frozen=True)
+class _Translator:
+    """`by_cidr` is the set of peers that a CIDR can match."""
+
+    world: World
+    pod: Endpoint
+    by_cidr: Selector
+
+    def rule(self, rule: Rule, action: Action) -> Match:
+        peers = EVERY if rule.peers is None else any_of(*self._peers(rule.peers, action))
+        ports = EVERY if rule.ports is None else any_of(*(self._ports(each, rule.direction) for each in rule.ports))
+        return Match(rule.path, action, all_of(peers, ports))
+
+    def _peers(self, peers: Peers, action: Action) -> Iterator[Selector]:
+        yield from (all_of(*map(_requirement, selector)) for selector in peers.selectors)
+        blocks = (dual_stack([each.network]) - dual_stack(each.excepted) for each in peers.blocks)
+        addresses = IntervalSet.of(interval for each in blocks for interval in each.intervals)
+        yield all_of(self.by_cidr, within(flows.ADDRESS, addresses))
+        for field in filter(None, peers.unknown.split(", ")):
+            kind = _NODES if field.endswith("Nodes") else _WORLD
+            if action is Action.ALLOW and field.endswith(("FQDNs", "Nodes", "Groups")):
+                # Whatever these resolve to is not a pod, and the intent lists pods only.
+                yield all_of(kind, In(flows.NAME, frozenset(peers.domains or [f"selected by {field}"])))
+            else:
+                yield all_of(kind, flows.unresolved(action))
+
+    def _ports(self, span: PortSpan, direction: Direction) -> Selector:
+        if span.name and direction is Direction.INGRESS:
+            ports = flows.own_port(span.name, self.pod)
+        elif span.name:
+            ports = flows.peer_port(span.name, self.world.endpoints)
+        elif span.protocol in (Protocol.ICMP, Protocol.ICMPV6):
+            ports = within(flows.ICMP, IntervalSet.of([(span.first * 256, span.last * 256 + 255)]))
+        else:
+            ports = within(flows.PORT, IntervalSet.of([(span.first, span.last)]))
+        return all_of(over(span.protocol), ports)
+
+
+def _requirement(requirement: Requirement) -> Selector:
+    key = requirement.key
+    if requirement.operator in (Operator.NOT_IN, Operator.ABSENT):
+        return none_of(_requirement(requirement.negation))
+    if key.startswith(identity.RESERVED):
+        name = key.removeprefix(identity.RESERVED)
+        return all_of(_RESERVED.get(name, Equal(KIND, name)), constant(requirement.matches({key: ""})))
+    if key.startswith(identity.NAMESPACE_LABELS):
+        key = flows.namespace_label(key.removeprefix(identity.NAMESPACE_LABELS))
+    else:
+        key = _ATTRIBUTES.get(key, flows.LABEL + key)
+    return Has(key) if requirement.operator is Operator.EXISTS else In(key, requirement.values)

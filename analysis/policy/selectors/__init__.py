@@ -1,0 +1,1 @@
+"""Kubernetes and Calico label selectors: parsing, matching and satisfiability."""

@@ -1,0 +1,1 @@
+"""Set arithmetic on ports, CIDRs and packets."""

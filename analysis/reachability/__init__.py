@@ -1,0 +1,1 @@
+"""NET-POD: judges for pod-to-pod connectivity, Services, egress, latency and throughput."""

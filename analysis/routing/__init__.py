@@ -1,0 +1,1 @@
+"""NET-ROUTE: judges for BGP sessions, routes, IP pools and convergence."""

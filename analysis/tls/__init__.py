@@ -1,0 +1,1 @@
+"""SEC-TLS: judges for the database's certificates, keys and client authentication."""

@@ -1,0 +1,1 @@
+"""NET-UNDR: judges for VPCs, peerings, security groups and node-to-node connectivity."""

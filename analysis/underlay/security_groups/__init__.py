@@ -1,0 +1,1 @@
+"""Symbolic evaluation of AWS security groups and Azure network security groups."""

@@ -1,0 +1,70 @@
+"""Calico as the agents process runs it: calico-node on every node, its CNI plugin, policy, Typha, and the operator."""
+
+from __future__ import annotations
+
+import asyncio
+
+from lab.calico.cni import CalicoPodNetwork
+from lab.calico.controller import CalicoController, ClusterWatch
+from lab.calico.federated_services import FederatedServices
+from lab.calico.operator import Operator
+from lab.calico.policy.engine import PolicyEngine
+from lab.calico.typha import Typha
+from lab.global_services import FarEndpoints
+from lab.kube.identities import CALICO_KUBE_CONTROLLERS, CALICO_NODE, CALICO_TYPHA, TIGERA_OPERATOR
+from lab.kube.kubelet.network import PodNetwork
+from lab.mesh import Clients
+from lab.topology import LabTopology, PolicyPeers
+
+IDENTITIES = (CALICO_NODE, CALICO_TYPHA, CALICO_KUBE_CONTROLLERS, TIGERA_OPERATOR)
+
+
+class CalicoMesh:
+    """See `lab.mesh.Mesh`."""
+
+    def __init__(self, topology: LabTopology, clients: Clients, fabric_ready: asyncio.Event) -> None:
+        self._topology = topology
+        self.elsewhere = FarEndpoints()  # EndpointSlices say what is behind federated services
+        self._fabric_ready = fabric_ready
+        self._watches = {region.name: ClusterWatch(clients[region.name, CALICO_NODE]) for region in topology.regions}
+        self._typhas = [Typha(clients[region.name, CALICO_TYPHA], region.nodes) for region in topology.regions]
+        self._engines = {
+            region.name: PolicyEngine(region, clients[region.name, CALICO_NODE], typha.remote_pods)
+            for region, typha in zip(topology.regions, self._typhas, strict=True)
+        }
+        self._services = [
+            FederatedServices(clients[region.name, CALICO_KUBE_CONTROLLERS], region.nodes)
+            for region in topology.regions
+            if topology.policy_peers is PolicyPeers.FEDERATION
+        ]
+        self._controller = CalicoController(topology, self._watches, self._engines)
+        self._operators = [Operator(clients[region.name, TIGERA_OPERATOR]) for region in topology.regions]
+
+    def network(self, region: str) -> PodNetwork:
+        """Calico's CNI plugin."""
+        nodes = {node.name: node.netns for node in self._topology.region(region).nodes}
+        watch = self._watches[region]
+        return CalicoPodNetwork(nodes, watch.ipam, watch.pod_mtu, self._engines[region].admit, self._fabric_ready)
+
+    async def run(self) -> None:
+        """Run until cancelled; what does not route has time."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._controller.run(self._fabric_ready))
+            await self.synced()
+            await self._fabric_ready.wait()
+            for engine in self._engines.values():
+                tasks.create_task(engine.run())
+            for typha in self._typhas:
+                tasks.create_task(typha.run())
+            for services in self._services:
+                tasks.create_task(services.run())
+            for operator in self._operators:
+                tasks.create_task(operator.run())
+
+    async def synced(self) -> None:
+        """Wait for the first list of everything."""
+        for watch in self._watches.values():
+            await watch.synced()
+
+
+create = CalicoMesh

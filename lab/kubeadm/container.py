@@ -1,0 +1,96 @@
+"""Process 1 of a kubeadm lab: the fabric, a machine for each node, the bootstrap stage, the workloads."""
+
+from __future__ import annotations
+
+import os
+import sys
+from datetime import timedelta
+from functools import partial
+
+from lab import netns, readiness
+from lab.container import Container, ContainerConfig, Part, StartError
+from lab.kube.reader import UnreadableError
+from lab.kubeadm import nodes, rootfs, routes, workloads
+from lab.kubeadm.settings import Settings, Until
+from lab.stages import Stage
+from lab.topology import INTERNET, LabNode, LabRegion
+from provision.bootstrap.cluster import bootstrap
+from provision.bootstrap.spec import ClusterSpec
+from provision.bootstrap.ssh import Remote
+from provision.errors import ProvisionError
+from provision.provider import NoProgress
+from provision.steps import Step, StepRunner
+
+_READY_TIMEOUT = timedelta(minutes=4)
+
+
+class KubeadmContainer(Container):
+    """Has real nodes in place of the lab's own API server and agents."""
+
+    own_sysfs = False  # nodes need the host's /sys/fs/cgroup
+
+    def __init__(self, config: ContainerConfig) -> None:
+        super().__init__(config)
+        self._settings = Settings.read(self._folder)
+
+    def _start_parts(self) -> None:
+        self._fork("fabric", self._build_fabric, then=self._start_nodes)
+
+    def _build_fabric(self) -> None:
+        super()._build_fabric()
+        if self._settings.until != Until.KUBERNETES:
+            routes.add_routes(self._topology)
+        nodes.write_disks(self._folder, self._topology)
+
+    def _start_nodes(self) -> None:
+        self._start_internet()
+        arguments = (str(self._folder.agents), *map(str, self._config.listeners))
+        self._start(Part("agents", "lab.kubeadm.agents", arguments, listeners=True))
+        for node in self._topology.nodes:
+            self._fork(node.name, partial(self._run_node, node))
+        self._fork("bootstrap", self._install)
+
+    def _run_node(self, node: LabNode) -> None:
+        os.closerange(3, os.sysconf("SC_OPEN_MAX"))
+        argv = nodes.command(node, self._settings)
+        os.execvp(argv[0], argv)  # noqa: S606 - a list of arguments, and no shell
+
+    def _install(self) -> None:
+        try:
+            with netns.inside(INTERNET):  # the steps' threads inherit it and end before it is left
+                self._bootstrap()
+            if self._settings.until == Until.WORKLOADS:
+                workloads.install(self._folder)
+                readiness.await_mesh(self._folder, self._topology, _READY_TIMEOUT)
+        except (ProvisionError, readiness.NotReadyError, UnreadableError) as error:
+            raise StartError(str(error)) from None
+        self._record(Stage.API)
+        self._record(Stage.READY)
+
+    def _bootstrap(self) -> None:
+        clusters = [self._cluster(region) for region in self._topology.regions]
+        if self._settings.until != Until.NODES:
+            bootstrap(clusters, self._folder.path, NoProgress())
+            return
+        StepRunner(self._folder.logs, NoProgress()).run(
+            Step("wait for SSH", host.name, Remote.of(host, self._folder.path / "host-keys" / host.name).wait)
+            for cluster in clusters
+            for host in cluster.hosts
+        )
+
+    def _cluster(self, region: LabRegion) -> ClusterSpec:
+        plans = [each.plan for each in self._topology.regions]
+        return ClusterSpec(
+            name=region.name,
+            hosts=tuple(nodes.ssh_host(self._folder, node) for node in region.nodes),
+            pod_cidr=region.plan.pod_cidr,
+            service_cidr=region.plan.service_cidr,
+            version=rootfs.KUBERNETES,
+            node_prefix=region.plan.block_size,
+            native_routing=self._settings.until == Until.WORKLOADS,
+            no_snat=tuple(cidr for plan in plans for cidr in (plan.node_cidr, plan.pod_cidr, plan.service_cidr)),
+        )
+
+
+if __name__ == "__main__":
+    KubeadmContainer(ContainerConfig.from_json(sys.argv[1])).run()

@@ -1,0 +1,113 @@
+"""Container images without a registry.
+
+Every image of the lab is the nodes' root file system with its own entrypoint. The archive holds a placeholder layer,
+over whose snapshot a node mounts that file system: nothing is unpacked, and all nodes share one page cache.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import json
+import os
+import tarfile
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from lab.database import cockroach, standin
+from lab.host import IMAGES_VARIABLE
+from lab.kubeadm.rootfs import COREDNS, KUBERNETES, POSTGRESQL
+from provision.errors import ProvisionError
+
+PAUSE = "lab.test/pause:3.10.1"
+STAND_IN = standin.Images(
+    member=f"lab.test/postgresql-patroni:{POSTGRESQL}",
+    store="lab.test/etcd:3.5.16-0",
+    programs=f"/usr/lib/postgresql/{POSTGRESQL}/bin",
+)
+
+_NAME = "io.containerd.image.name"
+_CONFIGS: Mapping[str, Mapping[str, Any]] = {
+    **{f"lab.test/kube-{name}:v{KUBERNETES}": {} for name in ("apiserver", "controller-manager", "scheduler", "proxy")},
+    f"lab.test/coredns:v{COREDNS}": {"Entrypoint": ["coredns"]},
+    PAUSE: {"Entrypoint": ["catatonit", "-P"], "User": "65535:65535"},
+    STAND_IN.store: {"Entrypoint": ["etcd"]},
+    STAND_IN.member: {"Entrypoint": standin.entry_point(real_image=True)},
+    "docker.io/library/python:3.12-slim": {"Cmd": ["python3"]},  # the default probe image, by name only
+}
+
+
+def archive(configs: Mapping[str, Mapping[str, Any]] = _CONFIGS) -> bytes:
+    """One tar file in the OCI image layout, with an image for each name and its execution parameters."""
+    files = {"oci-layout": b'{"imageLayoutVersion": "1.0.0"}'}
+
+    def blob(kind: str, content: bytes | dict[str, Any]) -> dict[str, Any]:
+        data = content if isinstance(content, bytes) else json.dumps(content).encode()
+        digest = hashlib.sha256(data).hexdigest()
+        files[f"blobs/sha256/{digest}"] = data
+        return {"mediaType": f"application/vnd.oci.image.{kind}", "digest": f"sha256:{digest}", "size": len(data)}
+
+    layer = blob("layer.v1.tar", _tar({"meshproof-placeholder": b""}))
+    common = {"architecture": "amd64", "os": "linux", "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]}}
+    manifests = []
+    for name, settings in configs.items():
+        # The label gives each image an id of its own; a pod's status would otherwise name any image with that id.
+        process = {"Env": ["PATH=/usr/local/bin:/usr/sbin:/usr/bin"], "Labels": {"name": name}, **settings}
+        config = blob("config.v1+json", {**common, "config": process})
+        manifest = blob("manifest.v1+json", {"schemaVersion": 2, "config": config, "layers": [layer]})
+        manifests.append(manifest | {"annotations": {_NAME: name}})
+    return _tar(files | {"index.json": json.dumps({"schemaVersion": 2, "manifests": manifests}).encode()})
+
+
+def user_directory() -> Path | None:
+    """The directory of `--images` or $MESHPROOF_IMAGES, if there is one."""
+    named = os.environ.get(IMAGES_VARIABLE)
+    return Path(named).expanduser().resolve() if named else None
+
+
+def names_in(directory: Path | None) -> list[str]:
+    """The names of the images in a directory's `*.tar` files, which are OCI or `docker save` archives.
+
+    Raises:
+        ProvisionError: there is no such file, or one is not an archive of named images.
+    """
+    archives = sorted(directory.glob("*.tar")) if directory else []
+    if directory and not archives:
+        raise ProvisionError(
+            "no image archives", where=f"--images {directory}", expected="a directory with *.tar files"
+        )
+    return [name for file in archives for name in _names(file)]
+
+
+def cockroachdb(directory: Path | None) -> str | None:
+    """The name of the CockroachDB image in the directory, if there is one. Raises as `names_in`."""
+    return next((name for name in names_in(directory) if f"/{cockroach.IMAGE_NAME}:" in f"/{name}"), None)
+
+
+def _names(file: Path) -> list[str]:
+    try:
+        with tarfile.open(file, "r:") as tar:
+            members = {os.path.normpath(member.name): member for member in tar}
+            listing = json.load(tar.extractfile(members.get("manifest.json") or members["index.json"]) or io.BytesIO())
+        if isinstance(listing, list):
+            return [name for image in listing for name in image["RepoTags"]]
+        annotations = [image["annotations"] for image in listing["manifests"]]
+        return [each.get(_NAME) or each["org.opencontainers.image.ref.name"] for each in annotations]
+    except (OSError, tarfile.TarError, ValueError, KeyError, TypeError) as error:
+        raise ProvisionError(
+            "not an uncompressed archive of named images",
+            where=str(file),
+            observed=repr(error),
+            remedy="write it with `docker save -o FILE NAME:TAG` or `ctr images export FILE NAME:TAG`",
+        ) from None
+
+
+def _tar(files: Mapping[str, bytes]) -> bytes:
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w") as tar:
+        for name, data in files.items():
+            member = tarfile.TarInfo(name)
+            member.size = len(data)
+            tar.addfile(member, io.BytesIO(data))
+    return buffer.getvalue()

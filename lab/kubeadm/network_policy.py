@@ -1,0 +1,165 @@
+"""Enforce Kubernetes NetworkPolicy with nftables, which the reference CNI plugins do not.
+
+Neither Debian nor conda-forge packages an enforcer, so this reuses the translation of the Calico lab. It also names the
+pods' network namespaces as the other labs do, for `exec` and for outages. Pods of another CNI are not policed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from contextlib import suppress
+from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv4Interface
+from pathlib import Path
+
+from lab import kernel, netns
+from lab.agents_config import host_tree
+from lab.calico.policy.endpoints import endpoints
+from lab.calico.policy.kubernetes import NETWORK_POLICIES, read_network_policy
+from lab.calico.policy.objects import standing_tiers
+from lab.calico.policy.translate import LocalPod, Translation
+from lab.calico.resources import read_all
+from lab.kube.client import NAMESPACES, PODS, ApiClient, Reflector, synced
+from lab.policy.rules import PolicedPod
+from lab.policy.table import policy_table
+from lab.topology import LabRegion
+
+log = logging.getLogger(__name__)
+
+POLICY_TABLE, GUARD_TABLE = "ip network-policy", "ip pod-guard"
+POLL_S = 0.1
+
+
+@dataclass(frozen=True)
+class Sandbox:
+    """A pod's network. `pod` is "NAMESPACE.NAME", `device` the node's end of the veth pair."""
+
+    uid: str
+    pod: str
+    address: IPv4Address
+    device: str
+    netns: Path
+
+    @classmethod
+    def parse(cls, cached: str, node_root: Path) -> Sandbox:
+        """Read a file of libcni's result cache, which has the address well before the pod's status does."""
+        entry = json.loads(cached)
+        arguments, interfaces = dict(entry["cniArgs"]), entry["result"]["interfaces"]
+        return cls(
+            uid=arguments["K8S_POD_UID"],
+            pod=f"{arguments['K8S_POD_NAMESPACE']}.{arguments['K8S_POD_NAME']}",
+            address=IPv4Interface(entry["result"]["ips"][0]["address"]).ip,
+            device=interfaces[0]["name"],
+            netns=node_root / "run/netns" / Path(interfaces[-1].get("sandbox") or entry["netns"]).name,
+        )
+
+
+class Enforcer:
+    """Keeps the nftables of one cluster's nodes in step with its pods and policies.
+
+    Attributes:
+        pods: those that have a network.
+        policies: the cluster's NetworkPolicies.
+        generation: grows whenever either may have changed.
+    """
+
+    def __init__(self, region: LabRegion, client: ApiClient) -> None:
+        self._region = region
+        self._watched = [Reflector(client, kind) for kind in (PODS, NAMESPACES, NETWORK_POLICIES)]
+        self.pods: list[LocalPod] = []
+        self.policies = self._watched[-1]
+        self.generation = 0
+        self._sandboxes: dict[Path, Sandbox] = {}
+        self._loaded: dict[str, tuple[Path, dict[str, str]]] = {}
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        changed = asyncio.Event()
+        async with asyncio.TaskGroup() as tasks:
+            for reflector in self._watched:
+                reflector.add_handler(lambda _change: changed.set())
+                tasks.create_task(reflector.run())
+            await synced(*self._watched)
+            seen: dict[str, Path] = {}
+            while True:
+                roots = self._node_roots()
+                if self._read_sandboxes(roots) or changed.is_set() or roots != seen:
+                    changed.clear()
+                    await self._load(seen := roots)
+                await asyncio.sleep(POLL_S)
+
+    def _node_roots(self) -> dict[str, Path]:
+        """The root directory of each node that is powered on; it changes with every boot."""
+        pids = {node.name: host_tree(node.name) / "pid" for node in self._region.nodes}
+        return {
+            name: Path("/proc", pid, "root")
+            for name, file in pids.items()
+            if file.exists() and (pid := file.read_text().strip())
+        }
+
+    def _read_sandboxes(self, roots: dict[str, Path]) -> bool:
+        """Return whether they have changed."""
+        found = {}
+        for root in roots.values():
+            with suppress(OSError):
+                for file in (root / "var/lib/cni/results").glob("*-eth0"):
+                    with suppress(OSError, ValueError, LookupError):  # half written, or of another CNI
+                        sandbox = self._sandboxes.get(file) or Sandbox.parse(file.read_text(), root)
+                        if file in self._sandboxes or sandbox.netns.exists():  # else from before a reboot
+                            found[file] = sandbox
+        before, self._sandboxes = self._sandboxes, found
+        for file in before.keys() - found.keys():
+            link = netns.path(f"{self._region.name}.{before[file].pod}")
+            if link.is_symlink() and link.readlink() == before[file].netns:
+                link.unlink()
+        for file in found.keys() - before.keys():
+            link = netns.path(f"{self._region.name}.{found[file].pod}")
+            link.unlink(missing_ok=True)
+            link.symlink_to(found[file].netns)
+        return before.keys() != found.keys()
+
+    async def _load(self, roots: dict[str, Path]) -> None:
+        pods, namespaces, policies = self._watched
+        sandboxes = {each.uid: each for each in self._sandboxes.values() if each.device.startswith("veth")}
+        connected = [
+            pod | {"status": {"podIP": str(sandbox.address)}}
+            for pod in pods
+            if (sandbox := sandboxes.get(pod["metadata"]["uid"]))
+        ]
+        local = [
+            LocalPod(pod["spec"]["nodeName"], sandbox.device, sandbox.address, known)
+            for pod, known in endpoints(connected, namespaces, ())
+            for sandbox in (sandboxes[pod["metadata"]["uid"]],)
+        ]
+        self.pods, self.generation = local, self.generation + 1
+        rules = read_all(read_network_policy, policies, log.warning)
+        translation = Translation(standing_tiers(), rules, [pod.known for pod in local])
+        for node, root in roots.items():
+            policed = [translation.pod(pod) for pod in local if pod.node == node]
+            tables = {POLICY_TABLE: policy_table(POLICY_TABLE, policed), GUARD_TABLE: _guard(policed)}
+            if self._loaded.get(node) != (root, tables):
+                await asyncio.to_thread(kernel.load_tables, node, tables)
+                self._loaded[node] = root, tables
+
+
+def _guard(pods: list[PolicedPod]) -> str:
+    """Drop spoofed sources, and all traffic of a pod until its rules are loaded."""
+    known = ", ".join(sorted(f'"{pod.device}" . {pod.address}' for pod in pods))
+    return f"""\
+table {GUARD_TABLE} {{
+    set pods {{
+        type ifname . ipv4_addr
+        {f"elements = {{ {known} }}" if known else ""}
+    }}
+    chain from-pods {{
+        type filter hook prerouting priority raw
+        iifname "veth*" iifname . ip saddr != @pods counter drop
+    }}
+    chain to-pods {{
+        type filter hook forward priority filter
+        oifname "veth*" oifname . ip daddr != @pods counter drop
+    }}
+}}
+"""

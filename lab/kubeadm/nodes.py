@@ -1,0 +1,98 @@
+"""The nodes as machines: what their disks hold at first boot, and how they are reached."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import uuid
+from pathlib import Path
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
+
+from lab import netns
+from lab.agents_config import host_tree
+from lab.kube.identities import ADMIN, VERIFIER
+from lab.kubeadm import images, workloads
+from lab.kubeadm.settings import Settings
+from lab.paths import LabFolder
+from lab.private_file import write_secret
+from lab.resolver import RESOLV_CONF
+from lab.topology import LabNode, LabTopology
+from provision.bootstrap.spec import Host
+
+USER = "ubuntu"
+"""As on a cloud image, so that the bootstrap stage goes through sudo."""
+
+_HERE = Path(__file__).parent
+
+
+def ssh_host(folder: LabFolder, node: LabNode) -> Host:
+    """The node as the bootstrap stage reaches it from the lab's `internet` namespace."""
+    return Host(
+        name=node.name,
+        address=str(node.public_address),
+        private_address=node.address,
+        user=USER,
+        identity_file=folder.ssh / "id_ed25519",
+        host_keys=((folder.ssh / f"{node.name}.pub").read_text(),),
+        zone=f"{node.region}a",
+    )
+
+
+def write_disks(folder: LabFolder, topology: LabTopology) -> None:
+    """Write each node's own files, and into `folder.ssh` the client key and the public host keys."""
+    folder.ssh.mkdir(mode=0o700, exist_ok=True)
+    client_key = _generate_key(folder.ssh / "id_ed25519")
+    archive, known_hosts = images.archive(), []
+    for node in topology.nodes:
+        disk = host_tree(node.name) / "upper"
+        _copy_image(disk)
+        (folder.logs / node.name).mkdir(exist_ok=True)
+        (host_tree(node.name) / "logs").symlink_to(folder.logs / node.name)
+        (disk / "etc/meshproof/images.tar").write_bytes(archive)
+        host_key = _generate_key(disk / "etc/ssh/ssh_host_ed25519_key")
+        (folder.ssh / f"{node.name}.pub").write_text(host_key)
+        known_hosts.append(f"{node.public_address},{node.address},{node.name} {host_key}\n")
+        files = {
+            "hosts": f"127.0.0.1 localhost\n{node.address} {node.name}\n",
+            "machine-id": uuid.uuid4().hex,
+            "resolv.conf": RESOLV_CONF,
+            "ssh/authorized_keys": f"{client_key}\n",
+            "sudoers": f"{USER} ALL=(ALL) NOPASSWD: ALL\n",
+            "meshproof/coredns.json": json.dumps(workloads.coredns(topology, topology.region(node.region))),
+        }
+        for name, content in files.items():
+            (disk / "etc" / name).write_text(content)
+        if node.is_control_plane:
+            _write_pki(folder.pki / node.region, disk / "etc/meshproof/pki")
+    (folder.ssh / "known_hosts").write_text("".join(known_hosts))
+
+
+def command(node: LabNode, settings: Settings) -> list[str]:
+    """The command line that runs the node for as long as the lab lives."""
+    arguments = (str(host_tree(node.name)), settings.rootfs, settings.images, *settings.cgroups)
+    return netns.command(node.netns, ["bash", str(_HERE / "machine.sh"), *arguments])
+
+
+def _copy_image(disk: Path) -> None:
+    """Modes are set here: those of a checkout depend on its umask, and sshd is strict about them."""
+    shutil.copytree(_HERE / "node", disk)
+    for path in (disk, *disk.rglob("*")):
+        path.chmod(0o755 if path.is_dir() or path.read_bytes().startswith(b"#!") else 0o644)
+
+
+def _generate_key(file: Path) -> str:
+    """Write a private SSH key and return the public one."""
+    key = Ed25519PrivateKey.generate()
+    write_secret(file, key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()))
+    return key.public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
+
+
+def _write_pki(source: Path, target: Path) -> None:
+    target.mkdir(mode=0o700)
+    shutil.copy(source / "ca.pem", target / "ca.crt")
+    shutil.copy(source / "ca-key.pem", target / "ca.key")
+    tokens = {entry["user"]: entry["token"] for entry in json.loads((source / "tokens.json").read_text())}
+    rows = (f'{tokens[who.user]},{who.user},,"{",".join(who.groups)}"\n' for who in (ADMIN, VERIFIER))
+    write_secret(target / "tokens.csv", "".join(rows).encode())

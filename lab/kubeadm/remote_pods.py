@@ -1,0 +1,58 @@
+"""The database's NetworkPolicy, with an `ipBlock` for each allowed pod of the other clusters.
+
+A NetworkPolicy selects only local pods by label, and a remote pod CIDR would admit every pod in it (NET-POL-011).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping
+
+from analysis.core.plan import Plan, PolicyRole, RegionPlan
+from analysis.formation.members import database_of
+from lab.calico.policy.kubernetes import NETWORK_POLICIES
+from lab.kube.client import ApiClient, ApiError
+from lab.kube.objects import KubeObject
+from lab.kubeadm.network_policy import POLL_S, Enforcer
+from lab.topology import POLICY
+from provision.addons.policy import kubernetes_policy
+
+log = logging.getLogger(__name__)
+
+SYNCED = "meshproof/sync-remote-pods"
+"""The annotation of the policies whose spec is kept up to date. Remove it to edit one by hand."""
+
+
+def policies(plan: Plan, region: RegionPlan) -> list[KubeObject]:
+    """The policy without remote pods, in the database's namespace and in that of the suite's test pods."""
+    policy = kubernetes_policy(plan, POLICY, region, lambda _role, _region: ())
+    return [
+        policy | {"metadata": policy["metadata"] | {"namespace": namespace, "annotations": {SYNCED: "true"}}}
+        for namespace in (database_of(plan).namespace(region.name), "meshproof")
+    ]
+
+
+async def sync(plan: Plan, region: RegionPlan, client: ApiClient, enforcers: Mapping[str, Enforcer]) -> None:
+    """Update the region's annotated policies whenever the pods of the other regions change, until cancelled."""
+
+    def cidrs(role: PolicyRole, remote: RegionPlan) -> list[str]:
+        pods = enforcers[remote.name].pods
+        return sorted(f"{pod.address}/32" for pod in pods if pod.known.labels.get(role.key) == role.value)
+
+    synced = None
+    while True:
+        await asyncio.sleep(POLL_S)
+        if (current := [each.generation for each in enforcers.values()]) == synced:
+            continue
+        spec = kubernetes_policy(plan, POLICY, region, cidrs)["spec"]
+        try:
+            for metadata in [
+                policy["metadata"] for policy in enforcers[region.name].policies if policy["spec"] != spec
+            ]:
+                if SYNCED in metadata.get("annotations", {}):
+                    await client.patch(NETWORK_POLICIES, metadata["name"], {"spec": spec}, metadata["namespace"])
+            synced = current
+        except ApiError as error:
+            log.warning("%s: %s", region.name, error)
+            await asyncio.sleep(1)

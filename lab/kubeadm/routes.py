@@ -1,0 +1,26 @@
+"""Native routing: pod and service CIDRs in the route tables of the VPC routers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from ipaddress import IPv4Address, IPv4Network
+
+from lab.fabric import netlink, peering_ends
+from lab.topology import LabRegion, LabTopology
+
+
+def vpc_routes(topology: LabTopology, region: LabRegion) -> Iterator[tuple[IPv4Network, IPv4Address]]:
+    """Destination and next hop of each route. The first node's kube-proxy serves the region's ClusterIPs."""
+    yield from ((node.block, node.address) for node in region.nodes)
+    yield region.plan.service_cidr, region.nodes[0].address
+    for other, _, far_end in peering_ends(topology, region):
+        yield other.plan.pod_cidr, far_end.ip
+        yield other.plan.service_cidr, far_end.ip
+
+
+def add_routes(topology: LabTopology) -> None:
+    """Add the routes to a fabric that is built."""
+    for region in topology.regions:
+        with netlink(region.router) as router:
+            for destination, next_hop in vpc_routes(topology, region):
+                router.route("add", dst=str(destination), gateway=str(next_hop))

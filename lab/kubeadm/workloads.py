@@ -1,0 +1,110 @@
+"""What the clusters of a kubeadm lab hold: the verifier's RBAC, storage, the database and its policy, sample pods.
+
+`python -m lab.kubeadm.workloads FOLDER`, run inside a lab that was started with `--until`, installs them.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+
+from analysis.formation.members import database_of
+from lab import database, rbac, seed
+from lab.database import cockroach, standin
+from lab.kube.objects import SELECTED_NODE, KubeObject
+from lab.kubeadm import images, remote_pods
+from lab.kubeadm.settings import Settings
+from lab.manifests import STORAGE_CLASS, config_map, namespace, service_account, storage_class
+from lab.namespace_exec import command_at
+from lab.paths import LabFolder
+from lab.topology import LabRegion, LabTopology, topology_from_spec
+from provision.errors import ProvisionError
+from provision.provider import NoProgress
+from provision.steps import Step, StepContext, StepRunner
+
+_APPLY = ("kubectl", "apply", "--server-side", "--force-conflicts", "--validate=false", "--filename=-")
+
+
+def install(folder: LabFolder) -> None:
+    """Apply the objects to every cluster. Raises ProvisionError."""
+    topology = topology_from_spec(json.loads(folder.spec.read_text()))
+    StepRunner(folder.logs, NoProgress()).run(
+        Step("apply workloads", region.name, partial(_apply, folder, topology, region)) for region in topology.regions
+    )
+
+
+def coredns(topology: LabTopology, region: LabRegion) -> KubeObject:
+    """The ConfigMap of the other labs, with a short cache in place of the `disable` lines that CoreDNS 1.8 lacks."""
+    corefile = re.sub(r"cache 30 \{.*?\}", "cache 2", seed.corefile(topology, region), flags=re.DOTALL)
+    return config_map("kube-system", "coredns", {"Corefile": corefile})
+
+
+def objects(topology: LabTopology, region: LabRegion, secrets: list[KubeObject]) -> list[KubeObject]:
+    """The region's objects, in an order in which they can be applied."""
+    plan = database_of(topology.plan)
+    home = plan.namespace(region.name)
+    samples = [(node, number + 1) for node in region.nodes for number in range(topology.pods_per_node)]
+    return [
+        namespace(home),
+        *(service_account(each, "default") for each in (home, "default")),  # pods need not wait for the controller
+        *secrets,
+        storage_class() | {"provisioner": "kubernetes.io/no-provisioner"},
+        *_for_real_controllers(database.objects(topology, region, plan, images.PAUSE, images.STAND_IN)),
+        *(seed.demo_pod(node, number, images.PAUSE) for node, number in samples),
+        *rbac.verifier_roles(topology.cni),
+        *rbac.verifier_database_roles(home),
+        *remote_pods.policies(topology.plan, region.plan),
+    ]
+
+
+def _apply(folder: LabFolder, topology: LabTopology, region: LabRegion, step: StepContext) -> None:
+    items = objects(topology, region, json.loads(folder.seed(region.name).read_text()))
+    for volume in (item for item in items if item["kind"] == "PersistentVolume"):
+        node = volume["metadata"]["labels"]["kubernetes.io/hostname"]
+        step.run(
+            command_at(node, ["install", "--directory", f"--owner={standin.UID}", volume["spec"]["local"]["path"]])
+        )
+    manifest = json.dumps({"apiVersion": "v1", "kind": "List", "items": items})
+    directory = Settings.read(folder).images
+    if directory and (image := images.cockroachdb(Path(directory))):
+        manifest = manifest.replace(cockroach.IMAGE, image)
+    step.run(command_at(region.nodes[0].name, _APPLY), stdin=manifest)
+
+
+def _for_real_controllers(seeded: list[KubeObject]) -> Iterator[KubeObject]:
+    """Leave pods and claims to the StatefulSet controller, and provide a local volume for each claim."""
+    for item in seeded:
+        item["metadata"].pop("uid", None)
+        if item["kind"] == "PersistentVolumeClaim":
+            yield _local_volume(item)
+        elif "ownerReferences" not in item["metadata"]:
+            yield item
+
+
+def _local_volume(claim: KubeObject) -> KubeObject:
+    name, node = claim["metadata"]["name"], claim["metadata"]["annotations"][SELECTED_NODE]
+    on_node = {"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}
+    return {
+        "apiVersion": "v1",
+        "kind": "PersistentVolume",
+        "metadata": {"name": name, "labels": {"kubernetes.io/hostname": node}},
+        "spec": {
+            "accessModes": claim["spec"]["accessModes"],
+            "capacity": claim["spec"]["resources"]["requests"],
+            "claimRef": {"namespace": claim["metadata"]["namespace"], "name": name},
+            "storageClassName": STORAGE_CLASS,
+            "local": {"path": f"/var/lib/volumes/{name}"},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_node]}]}},
+        },
+    }
+
+
+if __name__ == "__main__":
+    try:
+        install(LabFolder(Path(sys.argv[1])))
+    except ProvisionError as error:
+        sys.exit(str(error))

@@ -1,0 +1,1 @@
+"""Parts of the MESH-CP observers that Calico and Cilium share."""

@@ -1,0 +1,1 @@
+"""Observers for NET-DNS: the cluster DNS configuration and query results."""

@@ -1,0 +1,1 @@
+"""Observers for DB-FORM: the database's status and its Kubernetes objects."""

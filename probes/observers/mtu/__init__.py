@@ -1,0 +1,1 @@
+"""Observers for NET-MTU: path MTU probes and packet captures."""

@@ -1,0 +1,1 @@
+"""Observers for NET-POL: policy objects and their enforcement."""

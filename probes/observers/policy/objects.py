@@ -1,0 +1,254 @@
+"""What network policy says: its objects in every cluster, and everything that gives them their meaning.
+
+Each kind of object is listed on its own, so that a right that is missing for one leaves the others to be judged. Kinds
+that a cluster does not have are no gap: Calico without tiers in its API is Calico all the same.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from http import HTTPStatus
+from typing import Any
+
+from analysis.core.cidr import read_address
+from analysis.core.plan import Cni, DatabasePlan
+from analysis.facts import (
+    Gap,
+    LabelledAccount,
+    LabelledNamespace,
+    NamedService,
+    Policies,
+    PolicyEndpoint,
+    PolicyObject,
+)
+from analysis.formation.members import database_of
+from analysis.policy.judges.labels import database_pods
+from probes.cluster import Cluster, KubeObject
+from probes.observers.calico.api import VERSIONS, calico_group, calico_objects
+from probes.observers.cilium.api import cilium_objects, cilium_pods, config_map
+from probes.observers.observer import joined
+from probes.observers.policy.admission import offer_again
+from probes.observers.policy.pods import PART
+from probes.observers.policy.remote_endpoints import read_federation, read_identities, read_network_sets
+from probes.observers.policy.removal import is_temporary
+from probes.runtime.deploy import ROLE, ProbeSet, ipv4_of
+from probes.runtime.errors import ApiError, ProbeError
+from probes.runtime.mesh import Mesh
+from probes.runtime.permissions import CILIUM_CONFIG
+
+BUILT_IN_KINDS = (
+    ("networking.k8s.io/v1", "networkpolicies", "NetworkPolicy"),
+    ("policy.networking.k8s.io/v1alpha2", "clusternetworkpolicies", "ClusterNetworkPolicy"),
+    ("policy.networking.k8s.io/v1alpha1", "adminnetworkpolicies", "AdminNetworkPolicy"),
+    ("policy.networking.k8s.io/v1alpha1", "baselineadminnetworkpolicies", "BaselineAdminNetworkPolicy"),
+)
+CALICO_KINDS = {
+    "globalnetworkpolicies": "GlobalNetworkPolicy",
+    "networkpolicies": "NetworkPolicy",
+    "stagedglobalnetworkpolicies": "StagedGlobalNetworkPolicy",
+    "stagednetworkpolicies": "StagedNetworkPolicy",
+    "tiers": "Tier",
+    "globalnetworksets": "GlobalNetworkSet",
+    "networksets": "NetworkSet",
+    "hostendpoints": "HostEndpoint",
+}
+CILIUM_KINDS = {
+    "ciliumnetworkpolicies": "CiliumNetworkPolicy",
+    "ciliumclusterwidenetworkpolicies": "CiliumClusterwideNetworkPolicy",
+    "ciliumcidrgroups": "CiliumCIDRGroup",
+}
+KINDS = {Cni.CALICO_BGP: CALICO_KINDS, Cni.CILIUM_CLUSTERMESH: CILIUM_KINDS}
+SETTINGS = (
+    "policy-default-local-cluster",
+    "enable-policy",
+    "allow-localhost",
+    "policy-cidr-match-mode",
+    "enable-host-firewall",
+)
+"""Settings of Cilium that change what a policy means."""
+
+ENDED = ("Succeeded", "Failed")
+
+
+def observe_policies(mesh: Mesh, _probe_set: ProbeSet) -> Policies:
+    """Ask every cluster, for all parts at once; then offer it what it has once more, as a dry run."""
+    plan, seen = mesh.fleet.plan, read_policies(mesh)
+    further = [offer_again(mesh, seen.objects)]
+    if plan.cni is Cni.CILIUM_CLUSTERMESH:
+        further.append(read_identities(mesh, database_pods(plan, seen)))
+    return joined(Policies, [seen, *further])
+
+
+def read_policies(mesh: Mesh) -> Policies:
+    """The objects and what they select by, from every cluster. A part that cannot be read is a gap."""
+    plan = mesh.fleet.plan
+    database = database_of(plan)
+    readers: dict[str, Callable[[Cluster], Policies]] = {
+        "objects": lambda cluster: Policies(objects=tuple(_read_objects(cluster, plan.cni)), endpoints=()),
+        "endpoints": lambda cluster: _read_pods(cluster, database),
+        "namespaces": lambda cluster: Policies((), (), namespaces=tuple(_read_namespaces(cluster))),
+        "accounts": lambda cluster: Policies((), (), accounts=tuple(_read_accounts(cluster))),
+        "services": lambda cluster: Policies((), (), services=tuple(_read_services(cluster))),
+        "settings": lambda cluster: Policies((), (), settings=tuple(_read_settings(cluster, plan.cni))),
+    }
+    if plan.cni is Cni.CALICO_BGP:
+        readers["knowledge"] = lambda cluster: Policies(
+            (), (), knowledge=(*read_federation(cluster, plan), *read_network_sets(cluster, plan))
+        )
+    tasks = [(region, part) for region in mesh.regions for part in readers]
+    told = mesh.each(tasks, lambda task: task[0], lambda cluster, task: readers[task[1]](cluster))
+    return joined(
+        Policies,
+        [
+            *(read for _, read in told if isinstance(read, Policies)),
+            *(
+                Policies((), (), gaps=(Gap(region, f"{part} of network policy", str(read), (part,)),))
+                for (region, part), read in told
+                if isinstance(read, ProbeError)
+            ),
+        ],
+    )
+
+
+def _read_objects(cluster: Cluster, cni: Cni) -> Iterator[PolicyObject]:
+    """Objects of all kinds that there are. Raises ApiError."""
+    for built_in, plural, kind in BUILT_IN_KINDS:
+        for item in _if_there(partial(cluster.items, f"/apis/{built_in}/{plural}")):
+            if not is_temporary(item):
+                yield _read_object(cluster.region, item, kind, built_in)
+    if cni is Cni.NATIVE:
+        return
+    group = calico_group(cluster) if cni is Cni.CALICO_BGP else "cilium.io"
+    version = f"{group}/{VERSIONS[group] if cni is Cni.CALICO_BGP else 'v2'}"
+    listed = partial(calico_objects, cluster, group) if cni is Cni.CALICO_BGP else partial(cilium_objects, cluster)
+    for plural, kind in KINDS[cni].items():
+        for item in _if_there(partial(listed, plural)):
+            yield _read_object(cluster.region, item, kind, str(item.get("apiVersion") or version))
+
+
+def _if_there(read: Callable[[], list[KubeObject]]) -> list[KubeObject]:
+    """Objects of a kind; none where the cluster does not know the kind. Raises ApiError."""
+    try:
+        return read()
+    except ApiError as error:
+        if error.status != HTTPStatus.NOT_FOUND:
+            raise
+        return []
+
+
+def _read_object(region: str, item: KubeObject, kind: str, version: str) -> PolicyObject:
+    metadata = {key: value for key, value in item["metadata"].items() if key != "managedFields"}
+    document = {key: value for key, value in item.items() if key != "status"}
+    document |= {"apiVersion": version, "kind": kind, "metadata": metadata}
+    return PolicyObject(
+        region, kind, version, metadata.get("namespace", ""), metadata["name"], json.dumps(document, sort_keys=True)
+    )
+
+
+def _read_pods(cluster: Cluster, database: DatabasePlan) -> Policies:
+    """The endpoints, and the addresses of running pods that are not among them. Raises ApiError."""
+    pods = [pod for pod in cluster.items("/api/v1/pods") if (pod.get("status") or {}).get("phase") not in ENDED]
+    endpoints = tuple(_read_endpoints(cluster, database, pods))
+    held = {ipv4_of(pod) for pod in pods if not pod["spec"].get("hostNetwork")}
+    return Policies((), endpoints, transient=tuple(sorted(filter(None, held - {each.address for each in endpoints}))))
+
+
+def _read_endpoints(cluster: Cluster, database: DatabasePlan, pods: list[KubeObject]) -> Iterator[PolicyEndpoint]:
+    """Every pod that is not terminating, but for those of ours that only try policy. Raises ApiError.
+
+    Templates are read of the database's StatefulSets only: nobody else's are judged.
+    """
+    namespace = database.namespace(cluster.region)
+    templates = {
+        found["metadata"]["name"]: found["spec"]["template"]["metadata"].get("labels") or {}
+        for found in _items_if_any(cluster, f"/apis/apps/v1/namespaces/{namespace}/statefulsets")
+    }
+    for pod in pods:
+        metadata, spec = pod["metadata"], pod["spec"]
+        ours = (metadata.get("labels") or {}).get(ROLE) == PART
+        if ours or metadata.get("deletionTimestamp"):
+            continue
+        owner: KubeObject = next((one for one in metadata.get("ownerReferences") or () if one.get("controller")), {})
+        own = metadata["namespace"] == namespace and owner.get("kind") == "StatefulSet"
+        template = templates.get(owner["name"]) if own else None
+        yield PolicyEndpoint(
+            cluster.region,
+            metadata["namespace"],
+            metadata["name"],
+            spec.get("nodeName") or "",
+            ipv4_of(pod),
+            bool(spec.get("hostNetwork")),
+            _pairs(metadata.get("labels")),
+            spec.get("serviceAccountName") or "",
+            tuple(_ports(spec)),
+            None if template is None else _pairs(template),
+        )
+
+
+def _items_if_any(cluster: Cluster, path: str) -> list[KubeObject]:
+    """What is listed there; nothing where there is no such place, or nobody may look."""
+    try:
+        return cluster.items(path)
+    except ApiError as error:
+        if error.status not in (HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN):
+            raise
+        return []
+
+
+def _ports(spec: Mapping[str, Any]) -> Iterator[tuple[str, str, int]]:
+    for container in spec["containers"]:
+        for port in container.get("ports") or ():
+            yield port.get("name") or "", port.get("protocol") or "TCP", int(port["containerPort"])
+
+
+def _read_namespaces(cluster: Cluster) -> Iterator[LabelledNamespace]:
+    for item in cluster.items("/api/v1/namespaces"):
+        yield LabelledNamespace(cluster.region, item["metadata"]["name"], _pairs(item["metadata"].get("labels")))
+
+
+def _read_accounts(cluster: Cluster) -> Iterator[LabelledAccount]:
+    for item in cluster.items("/api/v1/serviceaccounts"):
+        metadata = item["metadata"]
+        yield LabelledAccount(cluster.region, metadata["namespace"], metadata["name"], _pairs(metadata.get("labels")))
+
+
+def _read_services(cluster: Cluster) -> Iterator[NamedService]:
+    for item in cluster.items("/api/v1/services"):
+        metadata, spec = item["metadata"], item["spec"]
+        yield NamedService(
+            cluster.region,
+            metadata["namespace"],
+            metadata["name"],
+            _pairs(metadata.get("labels")),
+            _pairs(spec["selector"]) if spec.get("selector") else None,
+            read_address(spec.get("clusterIP")),
+            tuple(
+                (port.get("protocol") or "TCP", int(port["port"]), str(port.get("targetPort") or port["port"]))
+                for port in spec.get("ports") or ()
+            ),
+        )
+
+
+def _read_settings(cluster: Cluster, cni: Cni) -> Iterator[tuple[str, str, str]]:
+    """Settings that change what policies mean. Raises ApiError."""
+    if cni is Cni.NATIVE:
+        return
+    if cni is Cni.CALICO_BGP:
+        for item in calico_objects(cluster, calico_group(cluster), "felixconfigurations"):
+            action = (item.get("spec") or {}).get("defaultEndpointToHostAction")
+            if item["metadata"]["name"] == "default" and action:
+                yield cluster.region, "defaultEndpointToHostAction", str(action)
+        return
+    values = config_map(cluster, CILIUM_CONFIG)
+    for key in SETTINGS:
+        if key in values:
+            yield cluster.region, key, values[key]
+    for pod in cilium_pods(cluster)[:1]:
+        tag = pod["spec"]["containers"][0]["image"].partition("@")[0].rpartition(":")[2]
+        yield cluster.region, "version", tag.removeprefix("v")
+
+
+def _pairs(labels: Mapping[str, str] | None) -> tuple[tuple[str, str], ...]:
+    return tuple(sorted((labels or {}).items()))

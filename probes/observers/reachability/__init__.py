@@ -1,0 +1,1 @@
+"""Observers for NET-POD: the connectivity matrix, Services, egress, latency and throughput."""

@@ -1,0 +1,1 @@
+"""Parts of the NET-ROUTE observers that all CNIs share."""

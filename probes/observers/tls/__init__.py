@@ -1,0 +1,1 @@
+"""Observers for SEC-TLS: certificates, TLS handshakes and logins."""

@@ -1,0 +1,1 @@
+"""Observers for NET-UNDR: node-to-node probes, exposed ports and sysctl settings."""

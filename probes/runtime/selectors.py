@@ -1,0 +1,56 @@
+"""Keep test pods away from the Services, PodDisruptionBudgets and controllers that would select them by their labels.
+
+Nothing in a pod's own manifest achieves that. A Service with `publishNotReadyAddresses`, as CockroachDB's headless one,
+includes pods that are not Ready. A controller reference prevents adoption, but a PodDisruptionBudget that cannot
+resolve it allows no disruption at all. So a pod is not created where anything would select it. Its own namespace is all
+that counts: global (Cilium) and federated (Calico) Services get their backends from a Service in that namespace.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from http import HTTPStatus
+
+from analysis.policy.selectors.label_selector import Selector, matches, read_selector
+from kube.labels import OWNED
+from probes.cluster import Cluster
+from probes.runtime.errors import ApiError, ProbeError
+from probes.runtime.permissions import POD_SELECTING
+
+
+@dataclass(frozen=True)
+class PodSelectors:
+    """The pod selectors of the user's objects in one namespace, by "resource/name"."""
+
+    region: str
+    namespace: str
+    selectors: Mapping[str, Selector]
+
+    def refuse(self, labels: Mapping[str, str]) -> None:
+        """Raise ProbeError if any of the objects would select a pod with these labels."""
+        if selecting := [name for name, selector in self.selectors.items() if matches(selector, labels)]:
+            shown = ",".join(f"{key}={value}" for key, value in labels.items() if not key.startswith("meshproof/"))
+            raise ProbeError(
+                f"{self.region}: {', '.join(selecting)} in namespace {self.namespace} would select a test pod with the "
+                f"labels {{{shown}}}; set probes.namespace and policy.namespace to a namespace of their own"
+            )
+
+
+def pod_selectors(cluster: Cluster, namespace: str) -> PodSelectors:
+    """Read what selects pods in a namespace. Raises ApiError, also for a missing permission: unknown is not safe."""
+    selectors = {}
+    for group, resource in POD_SELECTING:
+        try:
+            objects = cluster.items(f"{f'/apis/{group}' if group else '/api'}/v1/namespaces/{namespace}/{resource}")
+        except ApiError as error:
+            if error.status != HTTPStatus.NOT_FOUND:
+                raise
+            continue
+        for found in objects:
+            selector = found["spec"].get("selector")
+            if not group:  # core kinds have a plain map, which selects nothing when it is empty
+                selector = {"matchLabels": selector} if selector else None
+            if selector is not None and OWNED not in (found["metadata"].get("labels") or {}):
+                selectors[f"{resource}/{found['metadata']['name']}"] = read_selector(selector)
+    return PodSelectors(cluster.region, namespace, selectors)

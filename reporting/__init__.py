@@ -1,0 +1,1 @@
+"""The results of a run: gate decision, compliance reports, Allure results and figures."""

@@ -1,0 +1,143 @@
+"""What a run found out, in the order in which a person needs it: what to fix first, then where things disagree."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from analysis.core.fleet import Fleet
+from analysis.diagnosis.contradictions import Contradiction, Observed, find_contradictions
+from analysis.facts import (
+    Addressing,
+    Enforcement,
+    Federation,
+    Forwarding,
+    Inventory,
+    Policies,
+    ReachabilityMatrix,
+    Routing,
+)
+from analysis.policy.judges.disagreement import find_disagreements
+from analysis.routing.expected import is_reflector, planned_nodes
+from fixtures.run import Run
+from fixtures.serial import from_json
+from reporting.coverage import Ledger
+
+if TYPE_CHECKING:
+    from _pytest.terminal import TerminalReporter
+
+SHOWN_PLACES = 4
+"""How many of the places where the root cause shows are named; the evidence holds them all."""
+
+SHOWN_EFFECTS = 8
+
+F = TypeVar("F")
+
+
+def contradictions_of(run: Run, fleet: Fleet | None) -> tuple[Contradiction, ...]:
+    """Where control plane and data path, or policy and packets, disagree, by the facts of the run.
+
+    Facts that were not gathered, or cannot be read, are no reason to say anything.
+    """
+    if fleet is None:
+        return ()
+    return (*_of_paths(run, fleet), *_of_policy(run, fleet))
+
+
+def leaf_nodes(run: Run, fleet: Fleet | None) -> frozenset[str]:
+    """The names of the nodes that reflect no routes; none if the run has no inventory."""
+    if fleet is None:
+        return frozenset()
+    nodes = planned_nodes(fleet.plan, _read(run, "inventory", Inventory((), (), ())))
+    return frozenset(node.name for node in nodes if not is_reflector(fleet.plan.region(node.region), node))
+
+
+def _of_paths(run: Run, fleet: Fleet) -> tuple[Contradiction, ...]:
+    if not _gathered(run, "inventory", "addressing", "reachability"):
+        return ()
+    observed = Observed(
+        _read(run, "inventory", Inventory((), (), ())),
+        _read(run, "addressing", Addressing((), ())),
+        _read(run, "reachability", ReachabilityMatrix((), (), ())),
+        _read(run, "routing", Routing((), ())),
+        _read(run, "forwarding", Forwarding((), ())),
+        _read(run, "federation", Federation()),
+    )
+    return find_contradictions(fleet.plan, observed)
+
+
+def _of_policy(run: Run, fleet: Fleet) -> tuple[Contradiction, ...]:
+    if not _gathered(run, "policies", "enforcement"):
+        return ()
+    policies, enforcement = _read(run, "policies", Policies((), ())), _read(run, "enforcement", Enforcement((), ()))
+    try:
+        return find_disagreements(fleet.plan, policies, enforcement)
+    except (ValueError, TypeError, LookupError):
+        return ()  # objects that no engine would take: NET-POL-022 tells, and the report must be written
+
+
+def _gathered(run: Run, *families: str) -> bool:
+    return all((run.facts / f"{family}.json").exists() for family in families)
+
+
+def _read(run: Run, family: str, nothing: F) -> F:
+    path = run.facts / f"{family}.json"
+    try:
+        return from_json(type(nothing), path.read_bytes())
+    except (OSError, ValueError):
+        return nothing
+
+
+def root_cause_data(ledger: Ledger) -> dict[str, Any] | None:
+    """The root cause as `compliance.json` holds it: what, where, why probably, and what to do."""
+    cause = ledger.root_cause
+    if cause is None:
+        return None
+    row = ledger.row(cause.requirement)
+    telling = row.telling
+    return {
+        "layer": cause.layer.value,
+        "requirement": cause.requirement,
+        "text": (telling.cause if telling else "") or row.reason,
+        "title": row.requirement.title,
+        "observed": row.reason,
+        "where": list(telling.subjects) if telling else [],
+        "remedy": telling.remedy if telling else "",
+        "explains": list(cause.explains),
+    }
+
+
+def contradiction_data(contradictions: tuple[Contradiction, ...]) -> list[dict[str, str]]:
+    """The contradictions as `compliance.json` holds them."""
+    return [asdict(contradiction) for contradiction in contradictions]
+
+
+def tell_diagnosis(
+    terminal: TerminalReporter, cause: dict[str, Any] | None, contradictions: tuple[Contradiction, ...]
+) -> None:
+    """Print the root cause, and where control plane and data path disagree."""
+    if cause is not None:
+        terminal.write_line(
+            f"root cause: {cause['requirement']} (layer: {cause['layer']}): {cause['title']}", red=True, bold=True
+        )
+        _line(terminal, "where", _few(cause["where"], SHOWN_PLACES, "; "))
+        _line(terminal, "observed", cause["observed"])
+        _line(terminal, "likely", cause["text"] if cause["text"] != cause["observed"] else "")
+        _line(terminal, "remedy", cause["remedy"])
+        _line(terminal, "explains", _few(cause["explains"], SHOWN_EFFECTS, ", "))
+    for contradiction in contradictions:
+        terminal.write_line(f"{contradiction.between} disagree: {contradiction.subject}", red=True)
+        _line(terminal, "control", contradiction.control)
+        _line(terminal, "data", contradiction.data)
+        _line(terminal, "likely", contradiction.meaning)
+        _line(terminal, "remedy", contradiction.remedy)
+
+
+def _line(terminal: TerminalReporter, label: str, text: str) -> None:
+    if text:
+        terminal.write_line(f"  {label:<8}  {text}")
+
+
+def _few(items: list[str], limit: int, between: str) -> str:
+    shown = between.join(items[:limit])
+    return shown if len(items) <= limit else f"{shown}{between}and {len(items) - limit} more"

@@ -1,0 +1,123 @@
+"""The gate: whether a run passes, given its verdicts, the scope and the waivers (docs/gate.md). No I/O."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass
+from datetime import date
+
+from analysis.core.catalogue import ALL, Level, Requirement
+from analysis.core.formatting import count
+from analysis.core.plan import GateScope, Waiver
+from analysis.core.verdict import Outcome
+from reporting.coverage import Ledger, Row
+
+EXIT_MET = 0
+EXIT_VIOLATED = 1
+EXIT_UNDECIDED = 11
+"""A requirement in scope was not verified, or nothing was. pytest itself uses 0 to 5."""
+
+_UNTESTED = (Outcome.NOT_TESTED, Outcome.NOT_COVERED)
+
+
+@dataclass(frozen=True)
+class Gate:
+    """The decision about one run.
+
+    Attributes:
+        level: "must", or "all" to gate on SHOULD requirements too.
+        today: the day (UTC) against which waivers expire.
+        requested: the ids and areas given by ``--requirement``; they replace the scope.
+        narrowed: the command line selects only some of the checks.
+    """
+
+    ledger: Ledger
+    level: str
+    scope: GateScope
+    waivers: tuple[Waiver, ...]
+    today: date
+    requested: tuple[str, ...] = ()
+    narrowed: bool = False
+
+    def in_scope(self, row: Row) -> bool:
+        """Whether the run has to verify this requirement."""
+        requirement = row.requirement
+        if row.verdict is Outcome.NOT_APPLICABLE:
+            return False
+        if self.requested:
+            by_area = requirement.area in self.requested and requirement.id not in self.scope.exclude
+            return by_area or requirement.id in self.requested
+        for name in (requirement.id, requirement.area, ALL):
+            if name in self.scope.include + self.scope.exclude:
+                return name in self.scope.include
+        return not self.narrowed if row.verdict is Outcome.NOT_COVERED else not row.opt_in
+
+    def blocks(self, row: Row) -> bool:
+        """Whether this requirement fails the gate. A violation does so outside the scope too."""
+        unverified = row.verdict in (Outcome.INCONCLUSIVE, *_UNTESTED) and self.in_scope(row)
+        return self._gates(row.requirement) and (unverified or row.verdict is Outcome.VIOLATED)
+
+    def _gates(self, requirement: Requirement) -> bool:
+        return self.level == "all" or requirement.level is Level.MUST
+
+    @property
+    def blocking(self) -> tuple[Row, ...]:
+        """The requirements that fail the gate."""
+        return tuple(filter(self.blocks, self.ledger.rows))
+
+    @property
+    def untested_in_scope(self) -> tuple[Row, ...]:
+        """The requirements that fail the gate although no test has failed."""
+        return tuple(row for row in self.blocking if row.verdict in _UNTESTED)
+
+    @property
+    def expired(self) -> tuple[Waiver, ...]:
+        """Expired waivers. Each fails the gate until it is renewed or removed."""
+        return tuple(waiver for waiver in self.waivers if waiver.expiry < self.today)
+
+    def status_of(self, waiver: Waiver) -> str:
+        """One of "expired", "applied" and "unused"."""
+        if waiver in self.expired:
+            return "expired"
+        applied = any(waiver in check.waivers for row in self.ledger.rows for check in row.checks)
+        return "applied" if applied else "unused"
+
+    @property
+    def verified(self) -> int:
+        """The number of requirements that are met."""
+        return len(self.ledger.having(Outcome.MET))
+
+    @property
+    def applicable(self) -> int:
+        """The number of requirements that apply to the declared design."""
+        return len(self.ledger.rows) - len(self.ledger.having(Outcome.NOT_APPLICABLE))
+
+    @property
+    def exit_code(self) -> int:
+        """EXIT_MET, EXIT_VIOLATED or EXIT_UNDECIDED."""
+        if self.expired or any(row.verdict is Outcome.VIOLATED for row in self.blocking):
+            return EXIT_VIOLATED
+        return EXIT_UNDECIDED if self.blocking or not self.verified else EXIT_MET
+
+    def result(self, exit_code: int) -> str:
+        """FAILED for any exit code but 0; else PASSED if all that applies was decided, and INCOMPLETE if not."""
+        if exit_code != EXIT_MET:
+            return "FAILED"
+        return "INCOMPLETE" if any(map(self.ledger.having, (Outcome.INCONCLUSIVE, *_UNTESTED))) else "PASSED"
+
+    @property
+    def coverage(self) -> str:
+        """One line: how many requirements were verified, and what would enable the rest."""
+        parts = [f"{self.verified} of {self.applicable} verified"]
+        for outcome in (Outcome.VIOLATED, Outcome.INCONCLUSIVE, Outcome.WAIVED):
+            if rows := self.ledger.having(outcome):
+                advisory = sum(not self._gates(row.requirement) for row in rows)
+                parts.append(f"{len(rows)} {outcome.value}" + (f" ({advisory} SHOULD)" if advisory else ""))
+        if self.untested_in_scope:
+            parts.append(f"{len(self.untested_in_scope)} in scope but not tested")
+        if self.expired:
+            parts.append(count(len(self.expired), "expired waiver"))
+        # A reason is "STEP" or "STEP: detail".
+        steps = Counter(row.reason.partition(": ")[0] for row in self.ledger.rows if row.verdict in _UNTESTED)
+        rest = ", ".join(f"{number} ({step})" for step, number in steps.most_common())
+        return ", ".join(parts) + (f". Not tested: {rest}." if rest else ".")

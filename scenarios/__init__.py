@@ -1,0 +1,1 @@
+"""Disruptive experiments. Each changes the environment, observes the effect and restores it."""

@@ -1,0 +1,93 @@
+"""The mesh's control plane of one cluster, taken away and brought back; and what agents know meanwhile."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from contextlib import AbstractContextManager
+from http import HTTPStatus
+from ipaddress import IPv4Address, IPv4Network
+from typing import TYPE_CHECKING, TypeVar
+
+import pytest
+
+from analysis.core.plan import Cni
+from fixtures.verdicts import RequirementInconclusive
+from probes.runtime.errors import ApiError
+from provision.outages.replicas import deployment_away
+
+if TYPE_CHECKING:
+    from probes.cluster import Cluster
+    from probes.runtime.deploy import ProbePod
+    from probes.runtime.mesh import Mesh
+    from scenarios.pod_churn import Look
+
+T = TypeVar("T")
+
+
+class ControlPlane:
+    """Scales the Deployment by which a cluster has its part in the mesh: Typha, or the clustermesh-apiserver."""
+
+    def __init__(self, mesh: Mesh) -> None:
+        self._mesh = mesh
+
+    def lost(self, region: str) -> AbstractContextManager[None]:
+        """While this lasts, that cluster's control plane serves the mesh no more; afterwards it is ready again.
+
+        Raises:
+            ProbeError: the API does not tell where it runs.
+            RequirementInconclusive: the Deployment does not exist.
+            OutageError: the API refused, or it did not go or come back in time.
+        """
+        from probes.runtime.permissions import CONTROL_PLANES
+        from probes.runtime.preflight import agents_namespace
+
+        fleet = self._mesh.fleet
+        cluster, name = self._mesh.cluster(region), CONTROL_PLANES[fleet.plan.cni]
+        namespace = agents_namespace(cluster, fleet.plan.cni)
+        try:
+            cluster.get(f"/apis/apps/v1/namespaces/{namespace}/deployments/{name}/scale")
+        except ApiError as error:
+            if error.status != HTTPStatus.NOT_FOUND:
+                raise
+            advice = "; if the design has no Typha, set cni.typha: false" if fleet.plan.cni is Cni.CALICO_BGP else ""
+            raise RequirementInconclusive(f"{region} has no Deployment {namespace}/{name}{advice}") from None
+        return deployment_away(fleet, region, namespace, name)
+
+
+def knows_address(address: IPv4Address) -> Look:
+    """Whether the agent on the observer's node knows where packets for that pod go, and its identity."""
+    from analysis.parsers.cilium import parse_ipcache
+    from probes.observers.cilium.api import ipcache_of
+
+    def look(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
+        entries = _ask(cluster, observer, ipcache_of([address]), parse_ipcache)
+        known = any(entry.prefix == IPv4Network(address) for entry in entries)
+        return known, "" if known else f"{address} is not in the ipcache"
+
+    return look
+
+
+def connected_to(clusters: Collection[str]) -> Look:
+    """Whether the agent on the observer's node is connected to each of those clusters, and ready."""
+    from analysis.parsers.cilium import parse_status
+
+    def look(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
+        status = _ask(cluster, observer, '"$cilium" status -o json', parse_status)
+        ready = {remote.name for remote in status.remotes if remote.connected and remote.ready}
+        missing = sorted(set(clusters) - ready)
+        return not missing, f"not connected to {', '.join(missing)}" if missing else ""
+
+    return look
+
+
+def _ask(cluster: Cluster, observer: ProbePod, question: str, parse: Callable[[str], T]) -> T:
+    """Ask the agent of a probe's node. Raises ProbeError."""
+    from probes.observers.cilium.api import agent_on, ask_agent
+
+    return ask_agent(cluster, agent_on(cluster, observer.node), {"answer": question})["answer"].read(parse)
+
+
+@pytest.fixture
+def control_plane(mesh: Mesh) -> ControlPlane:
+    """Lets a check take the mesh's control plane of a cluster away for a while."""
+    return ControlPlane(mesh)

@@ -1,0 +1,1 @@
+"""Region outages under a SQL workload (DB-SURV)."""

@@ -1,0 +1,42 @@
+"""MESH-CP: meshes of which a requirement's title is not known to be true must not meet it."""
+
+from dataclasses import replace
+
+from analysis.control_plane.datastore import judge_common_authority, judge_remote_access
+from analysis.control_plane.global_services import judge_global_services
+from analysis.control_plane.health import judge_same_datapath
+from analysis.core.plan import DatabasePlan
+from analysis.core.verdict import Outcome
+from analysis.facts import Access, GlobalService
+from analysis.routing.expected import mesh_name
+from tests.unit.analysis.cilium_world import perfect_cilium
+
+WORLD = perfect_cilium()
+PLAN, FEDERATION = WORLD.plan, WORLD.federation
+FIRST = PLAN.regions[0].name
+
+
+def test_one_writable_endpoint_among_several():
+    write = next(trial for trial in FEDERATION.trials if trial.access is Access.WRITE)
+    federation = replace(FEDERATION, trials=(replace(write, allowed=True), *FEDERATION.trials))
+    assert judge_remote_access(PLAN, federation).outcome is Outcome.VIOLATED
+
+
+def test_without_a_common_ca_trust_must_be_shown_both_ways():
+    settings = tuple(replace(one, trusted=("other",)) if one.region == FIRST else one for one in FEDERATION.settings)
+    certificates = tuple(one for one in FEDERATION.certificates if one.region != FIRST)
+    federation = replace(FEDERATION, settings=settings, certificates=certificates)
+    assert judge_common_authority(PLAN, federation).outcome is Outcome.INCONCLUSIVE
+
+
+def test_a_tag_without_a_version_is_not_known_to_be_compatible():
+    world = WORLD.edit(
+        "components", "components", lambda one: replace(one, version="latest"), lambda one: one.region == FIRST
+    )
+    assert judge_same_datapath(PLAN, world.inventory, world.components).outcome is Outcome.INCONCLUSIVE
+
+
+def test_a_global_service_in_the_default_namespace_of_the_database():
+    service = GlobalService(FIRST, FIRST, "cockroachdb", tuple((mesh_name(region), 3) for region in PLAN.regions))
+    verdict = judge_global_services(replace(PLAN, database=DatabasePlan()), replace(FEDERATION, services=(service,)))
+    assert verdict.outcome is Outcome.VIOLATED

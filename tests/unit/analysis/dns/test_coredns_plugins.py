@@ -1,0 +1,43 @@
+"""What CoreDNS plugins reject at start-up depends on the release."""
+
+import pytest
+
+from analysis.core.verdict import Outcome
+from analysis.dns.config import judge_servers
+from analysis.dns.coredns import load
+from analysis.dns.coredns_plugins import parse_version
+from lab.topology import aws_calico
+from tests.unit.analysis.dns.dns_world import change, perfect_dns, rewrite
+
+
+@pytest.mark.parametrize(
+    ("lines", "tag", "error"),
+    [
+        ("kubernetes {;upstream;}", "1.6.9", ""),
+        ("kubernetes {;resyncperiod 5m;}", "v1.11.4-eksbuild.2", "removed in CoreDNS 1.7.0"),
+        ("kubernetes {;transfer to *;}", "latest", "removed in CoreDNS 1.8.0"),
+        ("kubernetes {;pods secure;}", "", "does not take 'secure'"),
+        ("kubernetes {;ttl 3601;}", "", "above 3600"),
+        ("kubernetes {;ttl {$TTL};}", "", ""),
+        ("cache {;disable success cluster.local;}", "1.8.4", "needs CoreDNS 1.9.4"),
+        ("cache {;disable success cluster.local;}", "v1.12.1", ""),
+        ("forward . 192.0.2.1 {;force-tcp;}", "", "did you mean 'force_tcp'"),
+        ("forward . 192.0.2.1 {;novelty;}", "1.99.0", ""),
+        ("health {;lameduck 5;}", "", "does not take '5'"),
+        ("cache 30;cache 10", "", "once per server block"),
+        ("forward a.example 192.0.2.1;forward . 192.0.2.2", "1.9.3", "once per server block"),
+        ("forward a.example 192.0.2.1;forward . 192.0.2.2", "1.9.4", ""),
+        ("log;log", "", ""),
+    ],
+)
+def test_a_server_block(lines, tag, error):
+    errors = load([("coredns/Corefile", f".:53 {{;{lines};}}".replace(";", "\n"))], [parse_version(tag)]).errors
+    assert [error in each.text for each in errors] == ([True] if error else [])
+
+
+@pytest.mark.parametrize(("tag", "outcome"), [("1.8.4", Outcome.VIOLATED), ("v1.12.1", Outcome.MET)])
+def test_every_running_release_must_accept_the_corefile(tag, outcome):
+    lab = aws_calico("demo")
+    server = perfect_dns(lab).servers[0]
+    dns = rewrite(perfect_dns(lab), server.region, lambda text: f"{text}\nexample {{\ncache {{\nkeepttl\n}}\n}}\n")
+    assert judge_servers(lab.plan, change(dns, "servers", server.__eq__, version=tag)).outcome is outcome

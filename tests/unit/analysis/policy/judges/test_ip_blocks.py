@@ -1,0 +1,57 @@
+"""A namespaced NetworkPolicy that lists remote pods by address, as on lab:kubeadm."""
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from analysis.core.plan import Cni
+from analysis.core.verdict import Outcome
+from analysis.facts import PolicyObject
+from analysis.policy.judges.allowed import judge_database_ports
+from analysis.policy.judges.rules import judge_matching
+from tests.unit.analysis.policy.judges import policy_world as world
+
+TESTS = world.PARTICIPANTS[world.role(world.EAST)].namespace
+PLAN = replace(world.PLAN, cni=Cni.NATIVE, policy=replace(world.PLAN.policy, namespace=TESTS))
+
+
+def facts(copied_to=TESTS, app="cockroachdb"):
+    base = world.policies()
+    members = [pod for pod in base.endpoints if pod.name.startswith("cockroachdb")]
+
+    def policy(region, namespace, app):
+        peers = [
+            {"namespaceSelector": {}, "podSelector": {"matchLabels": {"app": "cockroachdb"}}},
+            *({"ipBlock": {"cidr": f"{pod.address}/32"}} for pod in members if pod.region != region),
+        ]
+        document = {
+            "apiVersion": "networking.k8s.io/v1",
+            "kind": "NetworkPolicy",
+            "metadata": {"name": "database", "namespace": namespace},
+            "spec": {"podSelector": {"matchLabels": {"app": app}}, "ingress": [{"from": peers}]},
+        }
+        return PolicyObject(
+            region, "NetworkPolicy", document["apiVersion"], namespace, "database", json.dumps(document)
+        )
+
+    originals = {policy(pod.region, pod.namespace, "cockroachdb") for pod in members}
+    return replace(base, objects=(*originals, *(policy(each, copied_to, app) for each in world.REGIONS)), knowledge=())
+
+
+@pytest.mark.parametrize(
+    ("copy", "outcome"),
+    [({}, Outcome.MET), ({"app": "typo"}, Outcome.VIOLATED), ({"copied_to": "default"}, Outcome.VIOLATED)],
+)
+def test_only_the_copy_for_the_test_pods_may_select_nothing(copy, outcome):
+    assert judge_matching(PLAN, facts(**copy)).outcome is outcome
+
+
+def test_probes_count_if_a_controller_listed_them_and_are_inconclusive_otherwise():
+    def crosses(trial):
+        return world.PARTICIPANTS[trial.source].region != world.PARTICIPANTS[trial.target].region
+
+    dropped = world.change(world.enforcement(), "trials", crosses, outcome=world.ProbeOutcome.DROPPED, heard=False)
+
+    assert judge_database_ports(PLAN, facts(), world.enforcement()).outcome is Outcome.MET
+    assert judge_database_ports(PLAN, facts(), dropped).outcome is Outcome.INCONCLUSIVE

@@ -1,0 +1,60 @@
+"""NET-POL-017 over made-up connections."""
+
+from functools import partial
+from itertools import product
+
+import pytest
+
+from analysis.core.plan import CLIENT
+from analysis.core.verdict import Outcome
+from analysis.facts import PolicyRemoval
+from analysis.policy.judges.removal import judge_removal
+from tests.unit.analysis.policy.judges.policy_world import (
+    EAST,
+    PARTICIPANTS,
+    PLAN,
+    REGIONS,
+    SQL,
+    WEST,
+    passed,
+    policies,
+    role,
+    stopped,
+    stranger,
+)
+
+HEALTHY = (passed, stopped, passed)
+uncontrolled = partial(stopped, control=False)
+
+
+def judged(stages, target, regions=REGIONS):
+    """One flow goes through those stages, beside healthy ones between all regions."""
+    pairs = [(stranger(here), role(there, CLIENT)) for here, there in product(regions, repeat=2)]
+    trials = (
+        (*(healthy(*pair, SQL) for pair in pairs), stage(stranger(EAST), target, SQL))
+        for healthy, stage in zip(HEALTHY, stages, strict=True)
+    )
+    return judge_removal(PLAN, policies(), PolicyRemoval(PARTICIPANTS, *trials)).outcome
+
+
+@pytest.mark.parametrize(
+    ("stages", "outcome"),
+    [
+        (HEALTHY, Outcome.MET),
+        ((passed, stopped, stopped), Outcome.VIOLATED),
+        ((stopped, stopped, stopped), Outcome.VIOLATED),
+        ((passed, passed, passed), Outcome.INCONCLUSIVE),
+        ((passed, uncontrolled, passed), Outcome.INCONCLUSIVE),
+        ((passed, stopped, uncontrolled), Outcome.INCONCLUSIVE),
+    ],
+)
+def test_before_during_and_after(stages, outcome):
+    assert judged(stages, stranger(WEST)) is outcome
+
+
+def test_what_a_policy_of_the_user_denies_is_no_violation():
+    assert judged((stopped, stopped, stopped), role(WEST)) is Outcome.INCONCLUSIVE
+
+
+def test_every_pair_of_regions_must_be_probed():
+    assert judged(HEALTHY, stranger(WEST), REGIONS[1:]) is Outcome.INCONCLUSIVE

@@ -1,0 +1,35 @@
+"""Selectors that may select the same object are never taken for strangers, and few strangers are taken for such."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from analysis.policy.selectors.label_index import numbers_of
+from analysis.policy.selectors.label_selector import read_selector
+from analysis.policy.selectors.overlaps import Overlaps, demands_of
+from analysis.policy.selectors.parser import parse_selector
+
+TESTS = ['a == "x"', 'a == "y"', 'b in {"x", "y"}', 'b in {"y", "z"}', 'a != "x"', "has(b)", "all()"]
+SELECTORS = st.lists(st.sampled_from(TESTS), min_size=1, max_size=3).map(" && ".join)
+LABELS = st.dictionaries(st.sampled_from("ab"), st.sampled_from("xyz"))
+
+
+@given(st.lists(SELECTORS, min_size=1, max_size=6), SELECTORS, LABELS)
+def test_who_selects_the_same_object_is_near(texts: list[str], text: str, labels: dict[str, str]) -> None:
+    selector, others = parse_selector(text), [parse_selector(each) for each in texts]
+    near = set(numbers_of(Overlaps([demands_of(each) for each in others]).near(demands_of(selector))))
+    if selector.matches(labels):
+        assert {number for number, each in enumerate(others) if each.matches(labels)} <= near
+
+
+def test_other_values_of_a_label_are_far() -> None:
+    texts = ['app == "a"', 'app in {"b", "c"}', 'tier == "x"', 'app == "b" && tier == "x"', "all()"]
+    overlaps = Overlaps([demands_of(parse_selector(each)) for each in texts])
+    assert list(numbers_of(overlaps.near({"app": frozenset("a")}))) == [0, 2, 4]
+    assert list(numbers_of(overlaps.near({"app": frozenset("b"), "tier": frozenset("y")}))) == [1, 4]
+
+
+def test_selectors_of_the_api_demand_likewise() -> None:
+    document = {"matchLabels": {"a": "x"}, "matchExpressions": [{"key": "b", "operator": "NotIn", "values": ["x"]}]}
+    assert demands_of(read_selector(document)) == {"a": frozenset("x")}

@@ -1,0 +1,69 @@
+"""The whole set: what all policies together open between regions, against what was meant."""
+
+from __future__ import annotations
+
+from itertools import pairwise, permutations
+
+import pytest
+
+from analysis.policy.decide import Evaluator
+from analysis.policy.model import Endpoint, Engine, Flow, Protocol, World
+from analysis.policy.port_classes import port_edges
+from tests.unit.analysis.policy.vectors import Raw, set_vectors, world_of
+
+PORTS = (26257, 8080)
+LOOKED_AT = [("TCP", port) for port in (22, 53, 8080, 26257, 26258)] + [("UDP", 53), ("UDP", 26257)]
+VECTORS = [*set_vectors(Engine.CALICO), *set_vectors(Engine.CILIUM)]
+
+
+@pytest.mark.parametrize("vector", VECTORS, ids=[vector.id for vector in VECTORS])
+def test_a_set_opens_what_the_vector_says(vector: Raw) -> None:
+    evaluator = Evaluator(vector.world)
+    expect = vector.fields["expect"]
+    for pair, expected in expect["open"].items():
+        source, target = (f"{cluster}-db-0" for cluster in pair.split("->"))
+        opened = [each for each in LOOKED_AT if allowed(evaluator, source, target, each[1], Protocol(each[0]))]
+        assert [f"{protocol}/{port}" for protocol, port in opened] == expected
+    exact = all(
+        allowed(evaluator, f"{a}-db-0", f"{b}-db-0", port, protocol) is (protocol is Protocol.TCP and port in PORTS)
+        for a, b in permutations("abc", 2)
+        for protocol in Protocol
+        for port, _ in port_edges(vector.world, PORTS)
+    )
+    assert exact is expect["exact_between_regions"]
+    assert allowed(evaluator, "a-db-0", "a-db-1", 26257) is (expect["intra_region_26257"] == "allow")
+    assert allowed(evaluator, "a-db-0", "a-dns", 53, Protocol.UDP) is (expect["dns_from_db"] == "allow")
+    assert allowed(evaluator, "b-plain", "a-db-0", 26257) is (expect["unlabelled_remote_to_26257"] == "allow")
+
+
+def test_every_port_is_in_exactly_one_stretch() -> None:
+    edges = port_edges(world_of(CILIUM_SET))
+    assert edges[0][0] == 1
+    assert edges[-1][1] == 65535
+    assert all(one[1] + 1 == other[0] for one, other in pairwise(edges))
+    assert {(53, 53), (8080, 8080), (26257, 26257)} <= set(edges)
+
+
+def test_a_stretch_tells_of_every_port_in_it() -> None:
+    """The port in the middle of each stretch meets the same fate as its first."""
+    world = world_of(CILIUM_SET)
+    evaluator = Evaluator(world)
+    source, target = named(world, "a-client"), named(world, "a-db-0")
+    for first, last in port_edges(world):
+        fates = {
+            evaluator.decide(Flow(source, target, Protocol.TCP, port)).allowed
+            for port in (first, (first + last) // 2, last)
+        }
+        assert len(fates) == 1
+
+
+def named(world: World, name: str) -> Endpoint:
+    return next(each for each in world.endpoints if each.name == name)
+
+
+def allowed(evaluator: Evaluator, source: str, target: str, port: int, protocol: Protocol = Protocol.TCP) -> bool:
+    ends = named(evaluator.world, source), named(evaluator.world, target)
+    return evaluator.decide(Flow(*ends, protocol, port)).allowed
+
+
+CILIUM_SET = {"engine": "cilium", "policies": ["cil-a", "cil-b"]}

@@ -1,0 +1,120 @@
+"""Native routing: what its judges accept, and a fault for each."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from analysis.addressing import allocation
+from analysis.core.plan import Cni, Encapsulation
+from analysis.core.verdict import Outcome
+from analysis.facts import (
+    Addressing,
+    CloudRoute,
+    FibRoute,
+    Forwarding,
+    Link,
+    RouteTarget,
+    SecurityRule,
+    Trace,
+    Underlay,
+)
+from analysis.routing import native
+from analysis.underlay import vpc
+from analysis.underlay.security_groups import rules
+from probes.observers.native import read_addressing, read_datapath
+from tests.unit.analysis.underlay.cloud_world import aws
+from tests.unit.analysis.world import address, network, perfect
+
+WORLD = perfect()
+PLAN = replace(WORLD.plan, cni=Cni.NATIVE, encapsulation=Encapsulation.NONE, services_routed=False)
+EAST = PLAN.regions[0]
+NODE = WORLD.inventory.nodes[0]
+DEFAULTS = tuple(
+    FibRoute(node.region, node.name, network("0.0.0.0/0"), "unicast", "dhcp", ((address("10.0.1.1"), "eth0"),))
+    for node in WORLD.inventory.nodes
+)
+
+
+def route(prefix, kind, *gateways):
+    return FibRoute(NODE.region, NODE.name, network(prefix), kind, "boot", gateways)
+
+
+@pytest.mark.parametrize(
+    ("routes", "outcome", "says"),
+    [
+        (DEFAULTS, Outcome.MET, "24"),
+        (DEFAULTS[1:], Outcome.INCONCLUSIVE, NODE.name),
+        ((*DEFAULTS[1:], route("10.0.1.0/24", "unicast", (None, "eth0"))), Outcome.VIOLATED, "no route"),
+        ((*DEFAULTS, route("192.168.64.8/32", "blackhole")), Outcome.VIOLATED, "blackhole 192.168.64.8/32"),
+        ((*DEFAULTS, route("192.168.0.0/16", "unicast", (None, "docker0"))), Outcome.VIOLATED, "on-link at docker0"),
+    ],
+)
+def test_node_routes(routes, outcome, says):
+    verdict = native.judge_node_routes(PLAN, WORLD.inventory, Forwarding(routes, ()))
+    assert verdict.outcome is outcome
+    assert says in verdict.observed
+
+
+def with_routes(routes_of):
+    return aws().edit("route_tables", lambda table: replace(table, routes=(*table.routes, *routes_of(table)))).networks
+
+
+@pytest.mark.parametrize(("via", "outcome"), [(None, Outcome.MET), (str(NODE.internal_ip), Outcome.VIOLATED)])
+def test_the_vpc_routes_each_pod_cidr_to_its_node(via, outcome):
+    blocks = WORLD.addressing.blocks
+    networks = with_routes(lambda _: [CloudRoute(b.cidr, RouteTarget.INSTANCE, via or b.node) for b in blocks])
+    assert vpc.judge_pod_cidr_routes(PLAN, WORLD.inventory, WORLD.addressing, networks).outcome is outcome
+    unread = vpc.judge_pod_cidr_routes(PLAN, WORLD.inventory, Addressing((), ()), networks)
+    assert unread.outcome is Outcome.INCONCLUSIVE
+
+
+def test_remote_pod_cidrs_need_peering_routes():
+    def peered(table):
+        ends = [end for end in aws().networks.peerings if end.region == table.region]
+        return [CloudRoute(PLAN.region(end.peer_region).pod_cidr, RouteTarget.PEERING, end.name) for end in ends]
+
+    assert vpc.judge_routes_to_regions(PLAN, aws().networks).outcome is Outcome.VIOLATED
+    assert vpc.judge_routes_to_regions(PLAN, with_routes(peered)).outcome is Outcome.MET
+
+
+def test_security_groups_must_allow_pod_addresses():
+    rule = SecurityRule("pods", True, None, tuple(region.pod_cidr for region in PLAN.regions))
+    opened = aws().edit("security_groups", lambda group: replace(group, rules=(*group.rules, rule)))
+    assert rules.judge_tunnels_let_in(PLAN, aws().networks).outcome is Outcome.VIOLATED
+    assert rules.judge_tunnels_let_in(PLAN, opened.networks).outcome is Outcome.MET
+
+
+@pytest.mark.parametrize(("ttl", "outcome"), [(60, Outcome.MET), (59, Outcome.VIOLATED), (None, Outcome.INCONCLUSIVE)])
+def test_hops_are_compared_with_a_traceroute_between_nodes(ttl, outcome):
+    matrix = WORLD.edit("reachability", "probes", lambda probe: replace(probe, ttl=ttl)).reachability
+    traces = tuple(Trace(a, b, (None, None, b.address), True) for a in matrix.endpoints for b in matrix.endpoints)
+    assert native.judge_hop_count(matrix, Underlay(traces)).outcome is outcome
+
+
+def node(*cidrs):
+    return {"metadata": {"name": "n"}, "spec": {"podCIDRs": list(cidrs)}}
+
+
+def test_blocks_are_the_pod_cidrs_of_nodes():
+    seen = read_addressing(EAST, [node("192.168.64.0/26", "fd00::/64")], [])
+    assert [block.cidr for block in seen.blocks] == [network("192.168.64.0/26")]
+    assert allocation.judge_blocks_in_own_range(PLAN, seen).outcome is Outcome.VIOLATED
+
+
+def test_addresses_from_the_vpc_must_be_declared():
+    pod = {"metadata": {"name": "p", "namespace": "n"}, "spec": {"nodeName": "n"}, "status": {"podIP": "10.0.1.77"}}
+    assert "block_size: 32" in read_addressing(EAST, [node()], [pod]).gaps[0].error
+    region = replace(EAST, block_size=32, pod_cidr=EAST.node_cidr)
+    seen = read_addressing(region, [node()], [pod])
+    assert [block.cidr for block in seen.blocks] == [network("10.0.1.77/32")]
+    verdict = allocation.judge_ranges_apart(replace(PLAN, regions=(region,)), seen, WORLD.configuration)
+    assert verdict.outcome is Outcome.MET
+
+
+def test_an_overlay_device_is_foreign_and_a_bridge_is_not():
+    links = [Link("r", "n", "cni0", "bridge", 1500, True), Link("r", "n", "tunl0", "ipip", 1480, False)]
+    assert read_datapath("r", "n", links).encapsulation == "none"
+    overlay = read_datapath("r", "n", [*links, Link("r", "n", "flannel.1", "vxlan", 1450, True)])
+    assert (overlay.encapsulation, overlay.foreign_devices) == ("vxlan", ("flannel.1",))

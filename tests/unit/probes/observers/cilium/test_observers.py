@@ -1,0 +1,562 @@
+"""What Cilium's agents, objects and stores say becomes facts; what they do not say becomes gaps."""
+
+import base64
+import json
+import os
+import secrets
+from dataclasses import replace
+from datetime import timedelta
+from ipaddress import IPv4Address, IPv4Network
+from types import SimpleNamespace
+
+import pytest
+
+from analysis.core.plan import Cni, Encapsulation
+from analysis.facts import Access, BalanceTrial, Credential, FibRoute, KnownNode, Link, PolicyEndpoint
+from analysis.parsers.cilium import ListedService, parse_ipcache, parse_status
+from lab.topology import aws_calico
+from probes.observers import observe
+from probes.observers.cilium.addressing import read_blocks, read_pools
+from probes.observers.cilium.api import AgentPod, Answer, agent_on, agents_of, ask_agent, read_answers
+from probes.observers.cilium.components import read_datapath
+from probes.observers.cilium.federation import lost_clusters, observe_federation
+from probes.observers.cilium.forwarding import forwarded, map_questions, read_tunnels
+from probes.observers.cilium.kvstore import read_trial, shown_certificate
+from probes.observers.cilium.services import GLOBAL, global_services, observe_services
+from probes.observers.cilium.settings import read_settings
+from probes.observers.control_plane import global_service
+from probes.observers.control_plane.global_service import declare_service, try_service, withdraw_service
+from probes.observers.policy.remote_endpoints import read_identities
+from probes.observers.tls.handshakes import throwaway_credential
+from probes.runtime import deploy
+from probes.runtime.deploy import ProbePod, ProbeSet
+from probes.runtime.errors import ExecFailed, PodGone
+from scenarios.control_plane_outage import knows_address
+from scenarios.global_service import SpanningService
+
+NO_PROBES = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())
+CONFIG = "/api/v1/namespaces/kube-system/configmaps/cilium-config"
+EAST, WEST = "us-east-1", "us-east-2"
+PLAN = replace(aws_calico("unit", regions=2).plan, cni=Cni.CILIUM_CLUSTERMESH, encapsulation=Encapsulation.VXLAN)
+NODES = json.dumps(
+    [
+        {"name": f"mesh-east/{node}", "primary-address": {"ipv4": {"ip": address, "alloc-range": cidr}}}
+        for node, address, cidr in (("e1", "10.0.1.10", "192.168.0.0/26"), ("w1", "10.1.1.10", "192.168.64.0/26"))
+    ]
+)
+
+
+def cilium_pod(node="e1", aliases=()):
+    metadata = {"namespace": "kube-system", "name": f"cilium-{node}", "labels": {"k8s-app": "cilium"}}
+    spec = {"nodeName": node, "containers": [{"name": "cilium-agent", "image": "quay.io/cilium/cilium:v1.16.5"}]}
+    return {"metadata": metadata, "spec": {**spec, "hostAliases": list(aliases)}, "status": {"phase": "Running"}}
+
+
+def agent(node="e1", aliases=()):
+    return AgentPod(EAST, node, cilium_pod(node, aliases))
+
+
+def answer(text="", code=0, error=""):
+    return Answer(code, text, error)
+
+
+def told(**answers):
+    """What a cilium pod prints when it is asked these things."""
+    return "".join(f"\x1e{name}\n{one.text}\n\x1e={one.exit_code} {one.error}\n" for name, one in answers.items())
+
+
+@pytest.fixture
+def cilium_mesh(make_mesh):
+    def make(*clusters):
+        mesh = make_mesh(*clusters)
+        mesh.fleet = replace(mesh.fleet, plan=PLAN)
+        return mesh
+
+    return make
+
+
+# --- asking -----------------------------------------------------------------------------------------------------------
+
+
+def test_many_answers_come_out_of_one_exec_with_their_exit_codes_and_complaints():
+    answers = read_answers(told(a=answer('{"x": 1}\n'), b=answer(code=1, error="Error: no\nsuch thing")))
+    assert json.loads(answers["a"].text) == {"x": 1}
+    assert (answers["b"].exit_code, answers["b"].words) == (1, "Error: no such thing")
+
+
+# --- addressing -------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("settings", "encapsulation", "mode"),
+    [
+        ({"routing-mode": "tunnel", "tunnel-protocol": "geneve"}, "geneve", "always"),
+        ({}, "vxlan", "always"),
+        ({"routing-mode": "native"}, "none", "never"),
+        ({"tunnel": "disabled"}, "none", "never"),
+    ],
+)
+def test_pools_are_those_of_cilium_config(settings, encapsulation, mode):
+    config = {"cluster-pool-ipv4-cidr": "10.10.0.0/16 10.20.0.0/16", "cluster-pool-ipv4-mask-size": "25", **settings}
+    first, second = read_pools(EAST, config)
+    assert (first.cidr, second.cidr) == (IPv4Network("10.10.0.0/16"), IPv4Network("10.20.0.0/16"))
+    assert (first.block_size, first.nat_outgoing) == (25, True)
+    assert (first.encapsulation, first.encapsulation_mode) == (encapsulation, mode)
+
+
+def test_blocks_are_those_of_ciliumnodes_with_the_addresses_in_use():
+    node = {
+        "metadata": {"name": "e1"},
+        "spec": {
+            "addresses": [{"type": "InternalIP", "ip": "10.1.1.4"}, {"type": "CiliumInternalIP", "ip": "10.10.0.1"}],
+            "ipam": {"podCIDRs": ["10.10.0.0/24"]},
+        },
+        "status": {"ipam": {"operator-status": {"error": "no CIDR left"}}},
+    }
+    endpoints = [
+        {"metadata": {"name": "a"}, "status": {"networking": {"addressing": [{"ipv4": text}]}}}
+        for text in ("10.10.0.7", "10.42.0.7")
+    ]
+    (block,) = read_blocks(EAST, [node], endpoints)
+    assert (block.cidr, block.node, block.confirmed) == (IPv4Network("10.10.0.0/24"), "e1", False)
+    assert block.addresses == (IPv4Address("10.10.0.1"), IPv4Address("10.10.0.7"))
+
+
+def test_what_cannot_be_listed_is_a_gap_and_the_rest_is_kept(cilium_mesh, make_cluster):
+    cluster = make_cluster(EAST, {CONFIG: {"data": {"cluster-pool-ipv4-cidr": "10.10.0.0/16"}}})
+    seen = observe("addressing", cilium_mesh(cluster), NO_PROBES)
+    assert [pool.cidr for pool in seen.pools] == [IPv4Network("10.10.0.0/16")]
+    assert [gap.subject for gap in seen.gaps] == ["ciliumnodes", "ciliumendpoints"]
+
+
+def test_where_cilium_has_no_pool_the_reason_is_told(cilium_mesh, make_cluster):
+    lists = {f"/apis/cilium.io/v2/{plural}": [] for plural in ("ciliumnodes", "ciliumendpoints")}
+    cluster = make_cluster(EAST, {CONFIG: {"data": {"ipam": "kubernetes"}}, **lists})
+    (gap,) = observe("addressing", cilium_mesh(cluster), NO_PROBES).gaps
+    assert gap.error == "cilium-config has no cluster-pool-ipv4-cidr: addresses are given out by ipam 'kubernetes'"
+
+
+# --- forwarding -------------------------------------------------------------------------------------------------------
+
+
+def maps(tunnels='{"192.168.64.0": ["10.1.1.10:0"]}', ipcache="{}", gone=False):
+    return {
+        "nodes": answer(NODES),
+        "tunnels": answer(code=1, error='unknown command "tunnel list"') if gone else answer(tunnels),
+        "ipcache": answer(ipcache),
+    }
+
+
+def entry(tunnel, identity=2):
+    return [f"identity={identity} encryptkey=0 tunnelendpoint={tunnel} flags=hastunnel"]
+
+
+def test_the_tunnel_map_says_where_blocks_go_and_the_nodes_how_long_they_are():
+    assert read_tunnels(PLAN, maps()) == {IPv4Network("192.168.64.0/26"): IPv4Address("10.1.1.10")}
+
+
+def test_where_there_is_no_tunnel_map_the_ipcache_says_it():
+    ipcache = json.dumps({"192.168.64.0/26": entry("10.1.1.10"), "192.168.64.9/32": entry("10.1.1.10", 131912)})
+    assert read_tunnels(PLAN, maps(ipcache=ipcache, gone=True)) == {
+        IPv4Network("192.168.64.0/26"): IPv4Address("10.1.1.10")
+    }
+
+
+def test_without_a_tunnel_map_a_node_that_tunnels_to_nobody_is_seen_as_such():
+    usage = "Error: unknown shorthand flag: 'o' in -o\nUsage:\n  cilium-dbg bpf [command]\n" + 400 * " "
+    assert read_tunnels(PLAN, maps() | {"tunnels": answer(code=1, error=usage)}) == {}
+    with pytest.raises(ExecFailed, match="not reachable"):
+        read_tunnels(PLAN, maps() | {"tunnels": answer(code=1, error="Error: the agent is not reachable")})
+
+
+def test_an_address_that_is_sent_elsewhere_than_its_block_is_a_route_of_its_own():
+    ipcache = json.dumps({"192.168.64.9/32": entry("10.1.1.99", 131912)})
+    found = read_tunnels(PLAN, maps(ipcache=ipcache))
+    assert found[IPv4Network("192.168.64.9/32")] == IPv4Address("10.1.1.99")
+
+
+def test_a_block_that_nobody_knows_any_more_is_as_long_as_its_cluster_s_blocks():
+    found = read_tunnels(PLAN, maps(tunnels='{"192.168.64.192": ["10.1.1.12:0"]}'))
+    assert found == {IPv4Network("192.168.64.192/26"): IPv4Address("10.1.1.12")}
+
+
+def kernel_route(prefix, gateway, device):
+    hop = (IPv4Address(gateway) if gateway else None, device)
+    return FibRoute(EAST, "e1", IPv4Network(prefix), "unicast", "kernel", (hop,))
+
+
+def test_what_the_kernel_hands_to_cilium_goes_where_the_maps_say_or_nowhere():
+    kernel = [
+        kernel_route("192.168.0.0/26", "192.168.0.1", "cilium_host"),
+        kernel_route("192.168.64.0/26", "192.168.0.1", "cilium_host"),
+        kernel_route("192.168.64.64/26", "192.168.0.1", "cilium_host"),
+        kernel_route("192.168.64.128/26", "10.0.1.1", "eth0"),
+    ]
+    tunnels = {IPv4Network("192.168.64.0/26"): IPv4Address("10.1.1.10")}
+    routes = {str(route.prefix): route for route in forwarded(PLAN, agent(), kernel, tunnels)}
+    assert set(routes) == {"192.168.0.0/26", "192.168.64.0/26", "192.168.64.128/26"}
+    assert routes["192.168.64.0/26"].gateways == ((IPv4Address("10.1.1.10"), "cilium_vxlan"),)
+    assert routes["192.168.64.0/26"].tunnel_endpoints == (IPv4Address("10.1.1.10"),)
+
+
+def test_a_node_whose_maps_cannot_be_read_has_a_gap_and_no_routes(cilium_mesh, make_cluster):
+    cluster = make_cluster(EAST, {"/api/v1/pods": [cilium_pod()]}, told={"cilium-e1": PodGone("it is gone")})
+    seen = observe("forwarding", cilium_mesh(cluster), NO_PROBES)
+    assert seen.routes == ()
+    assert ("node e1: tunnel map", "it is gone") in [(gap.subject, gap.error) for gap in seen.gaps]
+
+
+# --- configuration and components -------------------------------------------------------------------------------------
+
+STATUS = {
+    "cilium": {"state": "Ok", "msg": "1.16.5 (v1.16.5)"},
+    "cluster": {"self": "mesh-east/e1"},
+    "identity-range": {"min-identity": 131072, "max-identity": 196607},
+    "masquerading": {"enabled": True, "enabledProtocols": {"ipv4": True}},
+}
+
+
+def test_an_agent_that_runs_by_other_settings_than_its_cluster_s_is_told(cilium_mesh, make_cluster):
+    collections = {
+        CONFIG: {"data": {"cluster-id": "1", "cluster-name": "mesh-east"}},
+        "/api/v1/pods": [cilium_pod()],
+        "/api/v1/namespaces/kube-system/configmaps/coredns": {
+            "metadata": {"name": "coredns"},
+            "data": {"Corefile": ".:53 {\n forward . 10.9.9.9\n}\n"},
+        },
+    }
+    cluster = make_cluster(EAST, collections, told={"cilium-e1": told(status=answer(json.dumps(STATUS)))})
+    seen = observe("configuration", cilium_mesh(cluster), NO_PROBES)
+    assert [(one.cluster_id, one.cluster_name) for one in seen.identities] == [(1, "mesh-east"), (2, "mesh-east")]
+    (forward,) = seen.dns_forwards
+    assert (forward.zone, forward.targets) == (".", ((IPv4Address("10.9.9.9"), 53),))
+
+
+def test_one_agent_that_is_ill_does_not_hide_what_the_others_run_by(cilium_mesh, make_cluster):
+    collections = {CONFIG: {"data": {"cluster-id": "1"}}, "/api/v1/pods": [cilium_pod("e1"), cilium_pod("e2")]}
+    well = told(status=answer(json.dumps(STATUS)))
+    for others, ids in ((well, [1, 2]), (PodGone("so is this one"), [])):
+        cluster = make_cluster(EAST, collections, told={"cilium-e1": PodGone("it is gone"), "cilium-e2": others})
+        seen = observe("configuration", cilium_mesh(cluster), NO_PROBES)
+        assert [one.cluster_id for one in seen.identities] == ids
+
+
+def test_workloads_that_are_missing_and_agents_in_trouble_are_told(cilium_mesh, make_cluster):
+    apps = "/apis/apps/v1/namespaces/kube-system"
+    containers = [
+        {"name": "etcd", "image": "q/etcd:v3.5.1"},
+        {"name": "apiserver", "image": "q/clustermesh-apiserver:v1.16.5"},
+    ]
+    store = {"spec": {"replicas": 2, "template": {"spec": {"containers": containers}}}, "status": {"readyReplicas": 1}}
+    collections = {
+        CONFIG: {"data": {}},
+        "/api/v1/pods": [cilium_pod()],
+        f"{apps}/deployments/clustermesh-apiserver": {"metadata": {"name": "clustermesh-apiserver"}, **store},
+    }
+    trouble = STATUS | {"cilium": {"state": "Failure", "msg": "Kubernetes service is not ready"}}
+    cluster = make_cluster(EAST, collections, told={"cilium-e1": told(status=answer(json.dumps(trouble)))})
+    seen = {one.name: one for one in observe("components", cilium_mesh(cluster), NO_PROBES).components}
+    assert (seen["cilium"].healthy, seen["cilium"].wanted) == (False, 0)
+    assert (seen["clustermesh-apiserver"].wanted, seen["clustermesh-apiserver"].ready) == (2, 1)
+    assert seen["clustermesh-apiserver"].version == "v1.16.5"
+    assert (seen["cilium-agent on e1"].healthy, seen["cilium-agent on e1"].version) == (False, "1.16.5")
+
+
+def test_the_data_path_is_what_the_agent_says_and_the_device_shows():
+    def link(name, kind="", up=True, **more):
+        return Link(EAST, "e1", name, kind, 1500, up, **more)
+
+    tunnel = link("cilium_vxlan", "vxlan", port=8473, vni=0)
+    links = [tunnel, link("cni0"), link("tunl0", "ipip", up=False), link("eth0")]
+    old = read_datapath(agent(), parse_status(json.dumps(STATUS)), {"tunnel-protocol": "vxlan"}, links)
+    assert (old.routing, old.encapsulation, old.port, old.vni) == ("tunnel", "vxlan", 8473, None)
+    assert old.foreign_devices == ("cni0",)
+    assert old.masquerades is True
+
+
+# --- federation -------------------------------------------------------------------------------------------------------
+
+ALIASES = ({"ip": "10.1.1.10", "hostnames": ["mesh-west.mesh.cilium.io"]},)
+YAML = """endpoints:
+- https://mesh-west.mesh.cilium.io:32380
+trusted-ca-file: '/var/lib/cilium/clustermesh/common-etcd-client-ca.crt'
+key-file: '/var/lib/cilium/clustermesh/common-etcd-client.key'
+cert-file: '/var/lib/cilium/clustermesh/common-etcd-client.crt'
+"""
+
+
+def settings_files(authority):
+    files = {"common-etcd-client-ca.crt": authority, "common-etcd-client.key": "", "mesh-west": YAML}
+    return "".join(f"\x1d{name}\n{text}" for name, text in files.items())
+
+
+def test_settings_tell_where_the_store_is_and_which_credentials_are_there():
+    (setting,) = read_settings(agent(aliases=ALIASES), settings_files(throwaway_credential("ca").certificate))
+    fact = setting.fact
+    assert (fact.remote, fact.host, fact.port) == ("mesh-west", "mesh-west.mesh.cilium.io", 32380)
+    assert fact.addresses == (IPv4Address("10.1.1.10"),)
+    assert fact.credentials == ("ca", "key")
+    assert len(fact.trusted) == 1
+
+
+def test_a_store_s_certificate_is_verified_for_its_name_by_the_authorities_that_are_trusted():
+    own, other = throwaway_credential("mesh-west.mesh.cilium.io"), throwaway_credential("somebody")
+    shown = {"certificate": base64.b64encode(der(own.certificate)).decode()}
+    (trusting,) = read_settings(agent(aliases=ALIASES), settings_files(own.certificate))
+    (distrusting,) = read_settings(agent(aliases=ALIASES), settings_files(other.certificate))
+    assert shown_certificate(WEST, trusting, shown).verified is True
+    assert "none of 1 trusted authorities has signed it" in shown_certificate(WEST, distrusting, shown).problem
+    stranger = {"certificate": base64.b64encode(der(other.certificate)).decode()}
+    assert "not valid for mesh-west.mesh.cilium.io" in shown_certificate(WEST, trusting, stranger).problem
+    assert shown_certificate(WEST, trusting, {"detail": "hung up"}).verified is None
+
+
+@pytest.mark.parametrize(
+    ("clusters", "lost"), [(("ready", "synced"), set()), (("ready",), {"mesh-west"}), ((), {"mesh-west"})]
+)
+def test_an_agent_follows_a_cluster_once_it_has_read_all_of_its_store(make_cluster, clusters, lost):
+    kinds = dict.fromkeys(("nodes", "endpoints", "identities", "services"), "synced" in clusters)
+    west = {"name": "mesh-west", "connected": True, "ready": "ready" in clusters, "synced": kinds}
+    status = answer(json.dumps(STATUS | {"cluster-mesh": {"clusters": [west]}}))
+    cluster = make_cluster(EAST, {"/api/v1/pods": [cilium_pod()]}, told={"cilium-e1": told(status=status)})
+    assert lost_clusters(cluster, ProbePod(EAST, "e1", "meshproof", "probe", on_host=True)) == lost
+
+
+def test_the_agent_of_a_node_is_found_without_a_list_of_all(make_cluster):
+    """Observers on every node ask for theirs: a list of all for each would grow with the square of the nodes."""
+    cluster = make_cluster(EAST, {"/api/v1/pods": [cilium_pod("e1"), cilium_pod("e2")]})
+    assert [found.node for found in agents_of(cluster, "e2")] == ["e2"]
+    assert agent_on(cluster, "e2").pod["metadata"]["name"] == "cilium-e2"
+    with pytest.raises(PodGone, match="no cilium pod runs on node e3"):
+        agent_on(cluster, "e3")
+
+
+IPCACHE = """
+IP PREFIX/ADDRESS   IDENTITY
+10.1.2.3/32         identity=66236 encryptkey=0 tunnelendpoint=0.0.0.0 flags=<none>
+10.1.2.33/32        identity=66236 encryptkey=0 tunnelendpoint=0.0.0.0 flags=<none>
+10.2.0.0/24         identity=2 encryptkey=0 tunnelendpoint=10.1.1.10 flags=hastunnel
+10.2.0.9/32         identity=131912 encryptkey=0 tunnelendpoint=10.1.1.10 flags=hastunnel
+10.2.0.10/32        identity=131912 encryptkey=0 tunnelendpoint=10.1.1.10 flags=hastunnel
+10.2.0.11/32        identity=131912 encryptkey=0 tunnelendpoint=10.1.1.12 flags=hastunnel
+10.2.0.73/32        identity=131912 encryptkey=0 tunnelendpoint=10.1.1.10 flags=hastunnel
+fd00:10:2::9/128    identity=131912 encryptkey=0 tunnelendpoint=10.1.1.10 flags=hastunnel
+""".lstrip()
+
+
+@pytest.fixture
+def asked_by_shell(make_cluster, tmp_path, monkeypatch):
+    """Has this machine's shell ask a `cilium-dbg` that prints the ipcache; `fail` makes it complain instead."""
+    tool, observer = tmp_path / "cilium-dbg", ProbePod(EAST, "e1", "meshproof", "probe", on_host=False)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+
+    def ask(look, *, fail=False):
+        (tmp_path / "told").write_text(IPCACHE)
+        tool.write_text("#!/bin/sh\n" + ("echo no agent >&2; exit 1" if fail else f"cat {tmp_path}/told") + "\n")
+        tool.chmod(0o755)
+        return look(make_cluster(EAST, {"/api/v1/pods": [cilium_pod()]}), observer)
+
+    return ask
+
+
+def test_an_address_is_looked_for_where_the_ipcache_is(asked_by_shell):
+    assert asked_by_shell(knows_address(IPv4Address("10.1.2.3"))) == (True, "")
+    assert asked_by_shell(knows_address(IPv4Address("10.2.0.9")))[0]
+    assert not asked_by_shell(knows_address(IPv4Address("10.1.2.0")))[0]
+    assert not asked_by_shell(knows_address(IPv4Address("10.2.0.0")))[0], "that is a block"
+    with pytest.raises(ExecFailed, match="no agent"):
+        asked_by_shell(knows_address(IPv4Address("10.1.2.3")), fail=True)
+
+
+def test_of_the_pods_of_a_block_one_is_told_for_each_node_they_are_sent_to(asked_by_shell):
+    """All nodes are asked, and know all pods: what they tell must not grow with nodes times pods."""
+
+    def ask(cluster, observer):
+        told = ask_agent(cluster, agent_on(cluster, observer.node), {"ipcache": map_questions(PLAN)["ipcache"]})
+        return [str(entry.prefix) for entry in told["ipcache"].read(parse_ipcache)]
+
+    blocks_of_64 = ["10.1.2.3/32", "10.2.0.0/24", "10.2.0.9/32", "10.2.0.11/32", "10.2.0.73/32"]
+    assert asked_by_shell(ask) == blocks_of_64
+
+
+def test_an_agent_is_asked_for_database_pods_and_not_for_all(cilium_mesh, make_cluster):
+    asked = []
+
+    def answers(command):
+        asked.append(command[-1])
+        return told(ipcache=answer(IPCACHE), status=answer(json.dumps(STATUS)))
+
+    pods = [
+        PolicyEndpoint(region, region, f"cockroachdb-{number}", "n", IPv4Address(address), False, ())
+        for number, (region, address) in enumerate([(EAST, "10.1.2.3"), (WEST, "10.2.0.9"), (WEST, "10.2.0.99")])
+    ]
+    cluster = make_cluster(EAST, {"/api/v1/pods": [cilium_pod()]}, told={"cilium-e1": answers})
+    (known,) = read_identities(cilium_mesh(cluster), pods).knowledge
+    assert (known.node, known.remote, known.networks) == ("e1", WEST, (IPv4Network("10.2.0.9/32"),))
+    assert all(f" {pod.address}/32 " in asked[0] for pod in pods)
+
+
+def der(pem):
+    return base64.b64decode("".join(line for line in pem.splitlines() if not line.startswith("-")))
+
+
+@pytest.mark.parametrize(
+    ("said", "allowed"),
+    [
+        (answer("key => value"), True),
+        (answer(code=1, error="Error: key cilium/x is not found"), True),
+        (answer(code=1, error="Unable to set key: etcdserver: permission denied"), False),
+        (answer(code=1, error="Unable to setup kvstore: connection refused"), None),
+    ],
+)
+def test_only_the_store_s_own_refusal_counts_as_one(said, allowed):
+    assert read_trial(said)[0] is allowed
+
+
+def test_stores_are_used_with_the_credentials_that_were_given(cilium_mesh, make_cluster):
+    west = {"name": "mesh-west", "connected": True, "ready": True, "config": {"retrieved": True, "cluster-id": 2}}
+    held = {"cilium/state/nodes/v1/mesh-west/w1": {"Data": ""}}
+    denied = answer(code=1, error="etcdserver: permission denied")
+    answers = told(
+        status=answer(json.dumps(STATUS | {"cluster-mesh": {"clusters": [west]}})),
+        nodes=answer(NODES),
+        identities=answer('[{"id": 131900, "labels": ["k8s:io.cilium.k8s.policy.cluster=mesh-west"]}]'),
+        health=answer(code=1, error="no daemon"),
+        settings=answer(settings_files(throwaway_credential("ca").certificate)),
+        **{
+            "0.read": answer("x => y"),
+            "0.write": denied,
+            "0.state": answer(json.dumps(held)),
+            "0.cache": denied,
+            "0.config": denied,
+        },
+    )
+    plan = replace(
+        PLAN,
+        regions=tuple(
+            replace(region, cluster_name=name, cluster_id=number)
+            for region, name, number in zip(PLAN.regions, ("mesh-east", "mesh-west"), ("1", "2"), strict=True)
+        ),
+    )
+    collections = {"/api/v1/pods": [cilium_pod(aliases=ALIASES)], "/api/v1/services": []}
+    mesh = cilium_mesh(make_cluster(EAST, collections, told={"cilium-e1": answers}))
+    mesh.fleet = replace(mesh.fleet, plan=plan)
+    seen = observe_federation(mesh, NO_PROBES)
+    (remote,) = seen.remotes
+    assert (remote.remote, remote.ready, remote.synced, remote.cluster_id) == ("mesh-west", True, False, 2)
+    assert [(one.region, one.tried_from, one.credential, one.access, one.allowed) for one in seen.trials] == [
+        (WEST, EAST, Credential.REMOTE, Access.READ, True),
+        (WEST, EAST, Credential.REMOTE, Access.WRITE, False),
+    ]
+    (content,) = seen.contents
+    assert (content.region, content.owner, content.kind, content.entries) == (WEST, "mesh-west", "nodes", 1)
+    assert [(one.cluster, one.identities, one.foreign_numbers) for one in seen.identities] == [("mesh-west", 1, 0)]
+    assert [gap.subject for gap in seen.gaps] == ["node e1: node health", "connections from its nodes"]
+    assert seen.balance == ()
+
+
+def test_backends_of_a_global_service_are_counted_by_the_cluster_of_their_block():
+    declared = {"metadata": {"namespace": "app", "name": "echo", "annotations": {"service.cilium.io/shared": "false"}}}
+    nodes = [
+        KnownNode(EAST, "e1", cluster, "n", None, (IPv4Network(cidr),))
+        for cluster, cidr in (("mesh-east", "10.10.0.0/24"), ("mesh-west", "10.11.0.0/24"))
+    ]
+    backends = tuple(map(IPv4Address, ("10.10.0.7", "10.11.0.7", "10.11.0.8")))
+    (service,) = global_services(EAST, [declared], [ListedService("app", "echo", backends)] * 2, nodes)
+    assert service.backends == (("mesh-east", 1), ("mesh-west", 2))
+    assert not service.shared
+
+
+@pytest.mark.parametrize(
+    ("settings", "keeps"),
+    [({}, True), ({"clustermesh-cache-ttl": "0s"}, True), ({"clustermesh-cache-ttl": "1m30s"}, False)],
+)
+def test_a_global_service_keeps_a_lost_cluster_s_backends_unless_told_otherwise(
+    cilium_mesh, make_cluster, settings, keeps
+):
+    declared = {"namespace": "app", "name": "echo", "annotations": {"service.cilium.io/global": "true"}}
+    collections = {"/api/v1/services": [{"metadata": declared}], CONFIG: {"data": settings}}
+    cluster = make_cluster(EAST, collections, told={"cilium-e1": told(services=answer("[]"))})
+    (service,), gaps = observe_services(cilium_mesh(cluster), {EAST: agent()}, ())
+    assert (service.keeps_lost, gaps) == (keeps, [])
+
+
+@pytest.fixture
+def placed(make_cluster):
+    """A cluster with one probe pod, which listens on loopback."""
+    cluster = make_cluster(EAST)
+    address = IPv4Address("127.2.1.1")
+    name = f"probe-{secrets.token_hex(4)}"
+    pod = ProbePod(EAST, "e1", "meshproof", name, on_host=False, address=address)
+    pod = deploy._start_listeners(cluster, pod=pod, life=timedelta(seconds=30)).pod
+    metadata = {
+        "name": name,
+        "namespace": "meshproof",
+        "uid": "1",
+        "labels": {deploy.OWNED: "true", deploy.RUN: "run"},
+        "annotations": {deploy.EXPIRES: "2999-01-01T00:00:00+00:00"},
+    }
+    cluster.collections[deploy.pod_path(pod)] = {"metadata": metadata}
+    yield cluster, pod
+    cluster.local.run({"op": "stop", "name": pod.listener_name})
+
+
+def test_connections_to_a_global_service_are_counted_by_the_region_that_answers(cilium_mesh, placed):
+    cluster, pod = placed
+    mesh, probe_set = cilium_mesh(cluster), replace(NO_PROBES, pods=(pod,))
+    service = declare_service(mesh, probe_set, GLOBAL)
+    ((_, made),) = cluster.created
+    assert made["metadata"]["annotations"]["service.cilium.io/global"] == "true"
+    assert made["metadata"]["ownerReferences"][0]["name"] == pod.name
+
+    spec = service.objects[EAST][0]["spec"]
+    spec["clusterIP"], spec["ports"][0]["port"] = str(pod.address), pod.tcp_port  # this service is its only backend
+    flags = {"namespace": "meshproof", "name": made["metadata"]["name"]}
+    known = [{"spec": {"flags": flags, "backend-addresses": [{"ip": str(pod.address)}]}}]
+    cluster.collections["/api/v1/pods"] = [cilium_pod()]
+    cluster.told["cilium-e1"] = told(services=answer(json.dumps(known)))
+    assert try_service(mesh, probe_set, service, [pod], ()) == (
+        [BalanceTrial(EAST, "e1", known=(EAST,), direct=(EAST,), answers=((EAST, 1),))],
+        [],
+    )
+    withdraw_service(mesh, service)
+    assert cluster.deleted == [f"/api/v1/namespaces/meshproof/services/{made['metadata']['name']}"]
+
+
+def test_a_service_is_not_judged_by_connections_that_were_made_before_it_was_in_force(cilium_mesh, placed, monkeypatch):
+    cluster, pod = placed
+    mesh, probe_set = cilium_mesh(cluster), replace(NO_PROBES, pods=(pod,))
+    service = declare_service(mesh, probe_set, GLOBAL)
+    flags = {"namespace": "meshproof", "name": service.objects[EAST][0]["metadata"]["name"]}
+    known = [{"spec": {"flags": flags, "backend-addresses": [{"ip": str(pod.address)}]}}]
+    cluster.collections["/api/v1/pods"] = [cilium_pod()]
+    cluster.told["cilium-e1"] = told(services=answer(json.dumps(known)))
+    early, later = (BalanceTrial(EAST, "e1", (EAST,), (EAST,), answers) for answers in ((), ((EAST, 1),)))
+    looks = iter((early, later))
+    monkeypatch.setattr(global_service, "IN_FORCE_WITHIN", timedelta(0))  # over by the time that the first look ends
+    monkeypatch.setattr(global_service, "_connect", lambda *_: next(looks))
+    assert try_service(mesh, probe_set, service, [pod], ()) == ([later], [])
+
+
+def test_a_check_sees_its_own_pod_behind_a_service_and_whether_connections_fail(cilium_mesh, placed):
+    cluster, pod = placed
+    churn = SimpleNamespace(run="run-churn-1", standing=lambda **_where: ())
+    service = SpanningService(cilium_mesh(cluster), replace(NO_PROBES, pods=(pod,)), churn)
+    assert service.is_declared(EAST)
+    ((_, made),) = cluster.created
+    assert made["spec"]["selector"][deploy.RUN] == churn.run
+
+    flags = {"namespace": "meshproof", "name": made["metadata"]["name"]}
+    known = [{"spec": {"flags": flags, "backend-addresses": [{"ip": str(pod.address)}]}}]
+    cluster.collections["/api/v1/pods"] = [cilium_pod()]
+    cluster.told["cilium-e1"] = told(services=answer(json.dumps(known)))
+    assert service.has_behind(pod)(cluster, pod)[0]
+    assert not service.has_behind(replace(pod, address=IPv4Address("127.2.1.2")))(cluster, pod)[0]
+
+    (served,) = service._service.objects[EAST]
+    served["spec"]["clusterIP"], served["spec"]["ports"][0]["port"] = str(pod.address), pod.tcp_port
+    assert service.loses_connections(pod)(cluster, pod) == (False, "")
+    served["spec"]["ports"][0]["port"] = 1
+    fails, remark = service.loses_connections(pod)(cluster, pod)
+    assert fails
+    assert remark.startswith("1 of 1: ")

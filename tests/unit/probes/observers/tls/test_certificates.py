@@ -1,0 +1,39 @@
+"""Certification paths through an intermediate CA."""
+
+import pytest
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from probes.observers.tls.certificates import key_fingerprint
+from probes.observers.tls.handshakes import load_certificates, read_certificate
+from tests.unit.probes.certificate_authority import CertificateAuthority
+
+ROOT, ISSUER = CertificateAuthority("root"), CertificateAuthority("issuer")
+
+
+def intermediate(signer=ROOT, *, ca=True, days=1):
+    return signer._builder(ISSUER.name, ISSUER.key, ca=ca, days=days).sign(signer.key, hashes.SHA256())
+
+
+@pytest.mark.parametrize(
+    ("presented", "verified"),
+    [
+        pytest.param([intermediate()], True, id="valid"),
+        pytest.param([intermediate(days=-1), intermediate()], True, id="renewed"),
+        pytest.param([], False, id="not sent"),
+        pytest.param([intermediate(days=-1)], False, id="expired"),
+        pytest.param([intermediate(ca=False)], False, id="no CA"),
+        pytest.param([intermediate(CertificateAuthority("root"))], False, id="another root of the same name"),
+        pytest.param([ISSUER.certificate], False, id="self-signed"),
+    ],
+)
+def test_an_intermediate(presented, verified):
+    chain = [
+        each.public_bytes(Encoding.DER) for each in (*load_certificates(ISSUER.issue("a").certificate), *presented)
+    ]
+    assert read_certificate(chain[0], "localhost", [ROOT.certificate], chain).verified is verified
+
+
+def test_a_ca_key_behind_another_key_is_not_overlooked():
+    with pytest.raises(ValueError, match="several private keys"):
+        key_fingerprint(ISSUER.issue("node").key + ISSUER.key_pem)

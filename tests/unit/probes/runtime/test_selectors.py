@@ -1,0 +1,78 @@
+"""No pod with the database's labels is created where an object of the user's would select it."""
+
+import pytest
+
+from analysis.core.fleet import Capability
+from analysis.core.plan import DATABASE
+from probes.observers.policy import pods
+from probes.observers.policy.removal import is_temporary, isolated
+from probes.runtime import deploy, preflight
+from probes.runtime.errors import ApiError, ProbeError
+
+LABELS = {"app": "cockroachdb"}
+SELECTING = {
+    "/api/v1/{}/services": {"selector": LABELS, "publishNotReadyAddresses": True},
+    "/api/v1/{}/replicationcontrollers": {"selector": LABELS},
+    "/apis/apps/v1/{}/replicasets": {"selector": {"matchLabels": LABELS}, "replicas": 0},
+    "/apis/apps/v1/{}/statefulsets": {"selector": {"matchExpressions": [{"key": "app", "operator": "Exists"}]}},
+    "/apis/policy/v1/{}/poddisruptionbudgets": {"selector": {}},
+}
+
+
+@pytest.fixture
+def cluster(make_cluster):
+    return make_cluster("us-east-1", {"/api/v1/pods": []})
+
+
+@pytest.fixture
+def mesh(make_mesh, cluster, monkeypatch):
+    monkeypatch.setattr(deploy, "start_in", lambda *_: [])
+    return make_mesh(cluster, capabilities=[Capability.POLICY])
+
+
+def add(cluster, path, spec):
+    cluster.collections[path.format("namespaces/meshproof")] = [{"metadata": {"name": "db"}, "spec": spec}]
+
+
+def create_database_pod(mesh):
+    actor = pods.new_actor(mesh.fleet, "us-east-1", "node", DATABASE)
+    return actor.pod, pods.enter(mesh, deploy.ProbeSet("run", "meshproof", "", ()), [actor], [])[1]
+
+
+@pytest.mark.parametrize("path", SELECTING)
+def test_what_would_select_the_pod_is_named_and_nothing_is_created(mesh, cluster, path):
+    add(cluster, path, SELECTING[path])
+    named = f"{path.rpartition('/')[2]}/db in namespace meshproof would select"
+    with pytest.raises(ProbeError, match=named):
+        preflight.check(mesh)
+    assert named in create_database_pod(mesh)[1][0].error
+    assert not cluster.created
+
+
+def test_nothing_is_created_where_selectors_cannot_be_read(mesh, cluster):
+    cluster.collections["/api/v1/namespaces/meshproof/services"] = ApiError("us-east-1", "GET", 403, "forbidden")
+    assert create_database_pod(mesh)[1]
+    assert not cluster.created
+
+
+@pytest.mark.parametrize("selector", [None, {}, LABELS | {"tier": "other"}])
+def test_beside_other_services_the_pod_is_created_and_is_never_ready(mesh, cluster, selector):
+    add(cluster, "/api/v1/{}/services", {"selector": selector})
+    preflight.check(mesh)
+    create_database_pod(mesh)
+    ((_, pod),) = cluster.created
+    assert pod["spec"]["readinessGates"]
+    assert "ownerReferences" not in pod["metadata"]
+
+
+def test_a_temporary_policy_selects_one_pod_and_is_deleted_on_interrupt(mesh, cluster):
+    pod, _ = create_database_pod(mesh)
+    cluster.collections[deploy.pod_path(pod)] = created = cluster.created.pop()[1]
+    with pytest.raises(KeyboardInterrupt), isolated(mesh, [pod]):
+        raise KeyboardInterrupt
+    ((path, policy),) = cluster.created
+    assert policy["spec"]["podSelector"] == {"matchLabels": {"meshproof/owned": "true", "meshproof/pod": pod.name}}
+    assert policy["metadata"]["ownerReferences"][0]["uid"] == created["metadata"]["uid"]
+    assert cluster.deleted == [f"{path}/{pod.name}"]
+    assert is_temporary(policy)
+    assert not is_temporary(policy | {"spec": policy["spec"] | {"podSelector": {}}})

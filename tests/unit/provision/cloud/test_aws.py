@@ -1,0 +1,157 @@
+"""AWS is asked for its networks: by boto3 itself, of a server on the loopback that plays EC2."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from urllib.request import Request, urlopen
+
+import boto3
+import pytest
+from moto.server import ThreadedMotoServer
+
+from analysis.core.fleet import ClusterHandle, Fleet
+from analysis.core.verdict import Outcome
+from lab.topology import aws_calico
+from provision.__main__ import main
+from provision.cloud.aws import ask_aws
+from provision.cloud.aws_facts import networks_of
+from provision.cloud.file import read_cloud_file
+from provision.environment.model import Environment
+from provision.environment.sections.provider import AttachSettings
+from provision.errors import ProvisionError
+from provision.providers.attach import AttachProvider
+from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_of
+
+LAB = aws_calico("demo", regions=2, nodes=2)
+NAMES = [region.name for region in LAB.regions]
+FLEET = Fleet(
+    LAB.plan, "attach", tuple(ClusterHandle(name, "", name) for name in NAMES), frozenset(), cloud_facts="aws"
+)
+OPERATOR = "198.51.100.20/32"
+
+
+@pytest.fixture(scope="module")
+def server():
+    """EC2 as moto plays it."""
+    playing = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
+    playing.start()
+    yield "http://{}:{}".format(*playing.get_host_and_port())
+    playing.stop()
+
+
+@pytest.fixture
+def aws(server, monkeypatch, tmp_path):
+    """A client for each region. Nothing that boto3 does gets anywhere else; no credentials of this machine are read."""
+    _tell(server, "reset")
+    for name in ("AWS_PROFILE", "AWS_SESSION_TOKEN"):
+        monkeypatch.delenv(name, raising=False)
+    nothing = str(tmp_path / "nothing")
+    for name, value in {
+        "AWS_ENDPOINT_URL": server,
+        "AWS_EC2_METADATA_DISABLED": "true",
+        "AWS_CONFIG_FILE": nothing,
+        "AWS_SHARED_CREDENTIALS_FILE": nothing,
+        "AWS_ACCESS_KEY_ID": "testing",
+        "AWS_SECRET_ACCESS_KEY": "testing",
+    }.items():
+        monkeypatch.setenv(name, value)
+    return {name: boto3.client("ec2", region_name=name) for name in NAMES}
+
+
+@pytest.fixture
+def mesh(aws):
+    """The lab's mesh, made in AWS as a person would; what each region's peering route is in."""
+    vpcs = {
+        region.name: aws[region.name].create_vpc(CidrBlock=str(region.plan.network))["Vpc"]["VpcId"]
+        for region in LAB.regions
+    }
+    east, west = NAMES
+    asked = aws[east].create_vpc_peering_connection(VpcId=vpcs[east], PeerVpcId=vpcs[west], PeerRegion=west)
+    peering = asked["VpcPeeringConnection"]["VpcPeeringConnectionId"]
+    aws[west].accept_vpc_peering_connection(VpcPeeringConnectionId=peering)
+    tables = {}
+    for region, other in (LAB.regions, LAB.regions[::-1]):
+        tables[region.name] = _make_region(aws[region.name], region, other, vpcs[region.name], peering)
+    return tables
+
+
+def _make_region(ec2, region, other, vpc, peering):
+    gateway = ec2.create_internet_gateway()["InternetGateway"]["InternetGatewayId"]
+    ec2.attach_internet_gateway(InternetGatewayId=gateway, VpcId=vpc)
+    subnet = ec2.create_subnet(VpcId=vpc, CidrBlock=str(region.plan.node_cidr))["Subnet"]["SubnetId"]
+    ec2.modify_subnet_attribute(SubnetId=subnet, MapPublicIpOnLaunch={"Value": True})
+    table = ec2.create_route_table(VpcId=vpc)["RouteTable"]["RouteTableId"]
+    ec2.associate_route_table(RouteTableId=table, SubnetId=subnet)
+    ec2.create_route(RouteTableId=table, DestinationCidrBlock="0.0.0.0/0", GatewayId=gateway)
+    ec2.create_route(RouteTableId=table, DestinationCidrBlock=str(other.plan.network), VpcPeeringConnectionId=peering)
+    group = ec2.create_security_group(GroupName="mesh", Description="nodes", VpcId=vpc)["GroupId"]
+    everybody, there = [region.plan.node_cidr, other.plan.node_cidr], [other.plan.node_cidr]
+    for protocol, first, last, sources in (
+        ("-1", -1, -1, [region.plan.node_cidr]),
+        ("tcp", 22, 22, [OPERATOR]),
+        ("tcp", 6443, 6443, [OPERATOR, *there]),
+        ("tcp", 179, 179, there),
+        ("udp", 4789, 4789, there),
+        ("icmp", 8, -1, everybody),
+        ("icmp", 3, 4, everybody),
+    ):
+        ranges = [{"CidrIp": str(source)} for source in sources]
+        rule = {"IpProtocol": protocol, "FromPort": first, "ToPort": last, "IpRanges": ranges}
+        ec2.authorize_security_group_ingress(GroupId=group, IpPermissions=[rule])
+    for node in region.nodes:
+        ec2.run_instances(
+            ImageId="ami-12c6146b",
+            MinCount=1,
+            MaxCount=1,
+            SubnetId=subnet,
+            PrivateIpAddress=str(node.address),
+            SecurityGroupIds=[group],
+            TagSpecifications=[{"ResourceType": "instance", "Tags": [{"Key": "Name", "Value": node.name}]}],
+        )
+    return table
+
+
+def judged(networks):
+    return replace(world_of(LAB), networks=networks)
+
+
+def test_a_good_mesh_is_met(mesh):
+    found = judged(networks_of(LAB.plan.regions, ask_aws(NAMES)))
+    assert {verdict.outcome for verdict in verdicts(found).values()} == {Outcome.MET}
+
+
+def test_a_run_asks_anew_and_finds_what_is_gone_since(mesh, aws):
+    east = NAMES[0]
+    aws[east].delete_route(RouteTableId=mesh[east], DestinationCidrBlock=str(LAB.regions[1].plan.network))
+    assert violated(judged(AttachProvider().networks(FLEET))) == {"NET-UNDR-004"}
+
+
+def test_the_file_for_those_who_cannot_ask_from_where_they_run(mesh, tmp_path, capsys):
+    environment = tmp_path / "prod.yaml"
+    environment.write_text(Environment.from_plan(LAB.plan, provider=AttachSettings()).to_yaml())
+    assert main(["cloud-facts", str(environment)]) == 0
+    (tmp_path / "cloud.json").write_text(capsys.readouterr().out)
+    assert read_cloud_file(tmp_path / "cloud.json", NAMES) == networks_of(LAB.plan.regions, ask_aws(NAMES))
+
+
+def test_missing_credentials_are_told(aws, monkeypatch):
+    monkeypatch.delenv("AWS_ACCESS_KEY_ID")
+    monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
+    with pytest.raises(ProvisionError, match="there are no credentials for AWS"):
+        ask_aws(NAMES)
+
+
+def test_credentials_that_do_not_suffice_leave_all_that_rests_on_the_cloud_open(aws, server):
+    """moto knows nobody by the test's key, and can be told to mind."""
+    _tell(server, "reset-auth", "0")
+    try:
+        found = AttachProvider().networks(FLEET)
+    finally:
+        _tell(server, "reset-auth", "1000000")
+    assert [gap.region for gap in found.gaps] == NAMES
+    assert all("AWS refuses DescribeVpcs" in gap.error and "AuthFailure" in gap.error for gap in found.gaps)
+
+
+def _tell(server, what, more=""):
+    """Give an order to moto itself."""
+    urlopen(Request(f"{server}/moto-api/{what}", more.encode(), {"Content-Type": "text/plain"})).close()

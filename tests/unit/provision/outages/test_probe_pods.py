@@ -1,0 +1,41 @@
+"""Real-Calico case 18: `heal` and the next run delete the pods of a killed run, and only those."""
+
+import json
+import os
+from argparse import Namespace
+from dataclasses import asdict, replace
+
+import pytest
+
+from fixtures.source import journal_probes
+from lab.state import Process
+from provision.__main__ import heal
+from provision.outages import probe_pods
+
+
+class Api:
+    def __init__(self):
+        self.runs = ["killed", "killed-churn-1", "alive", "of-another-machine"]
+
+    def get(self, path, **query):
+        assert query == {"labelSelector": "meshproof/owned=true,meshproof/probe"}
+        pods = ({"name": run, "namespace": "trials", "labels": {"meshproof/run": run}} for run in self.runs)
+        return {"items": [{"metadata": metadata} for metadata in pods]}
+
+    def delete(self, path):
+        self.runs.remove(path.removeprefix("/api/v1/namespaces/trials/pods/"))
+
+
+@pytest.mark.parametrize(
+    "clean_up", [lambda fleet: heal(Namespace(name=fleet.plan.name)), lambda fleet: journal_probes(fleet, "next")]
+)
+def test_only_the_pods_of_a_killed_run_are_deleted(fleet, connect, tmp_path, monkeypatch, clean_up):
+    monkeypatch.setenv("MESHPROOF_HOME", str(tmp_path))
+    fleet, api = replace(fleet, state_dir=None), connect(probe_pods, Api())
+    parent = asdict(Process.of(os.getppid()))
+    for run, owner in (("alive", parent), ("killed", parent | {"pid": 2**22 + 1})):
+        path = journal_probes(fleet, run).path
+        path.write_text(json.dumps(json.loads(path.read_text()) | {"owner": owner}))
+    clean_up(fleet)
+    assert api.runs == ["alive", "of-another-machine"]
+    assert not path.exists()

@@ -1,0 +1,50 @@
+"""The history of an experiment is on disk before anything is sent, and readable when its writer is gone."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from threading import Thread
+
+from analysis.history.operation import Act, Result
+from probes.database.interface import Answer
+from scenarios.survival.history import CUT_SHORT, History, read_history
+
+OK = Answer(Result.OK, (7,), node="cockroachdb-0.east")
+
+
+def test_what_was_sent_and_never_ended_is_unknown(tmp_path):
+    path = tmp_path / "history.jsonl"
+    history = History(path)
+    done = history.complete(history.invoke(1, "east", Act.READ_COUNTER, "counter-1", lambda _: ()), OK)
+    history.invoke(2, "west", Act.APPEND, "ledger", lambda number: (number,))
+    first, second = read_history(path)  # not closed: its writer was killed
+    assert first == done
+    assert (second.value, second.result, second.message) == ((2,), Result.UNKNOWN, CUT_SHORT)
+    assert second.invoked == second.completed
+
+
+def test_a_line_that_was_cut_in_its_middle_is_left_out(tmp_path):
+    path = tmp_path / "history.jsonl"
+    history = History(path)
+    history.invoke(1, "east", Act.WRITE, "register-1", lambda number: (number,))
+    with path.open("a", encoding="utf-8") as file:
+        file.write('{"done":1,"at":12.')
+    (only,) = read_history(path)
+    assert only.result is Result.UNKNOWN
+
+
+def test_success_is_counted_by_region_and_the_scarcest_kind_counts(tmp_path):
+    history = History(tmp_path / "history.jsonl")
+    for act in (Act.READ, Act.READ, Act.APPEND):
+        history.complete(history.invoke(1, "east", act, "key", lambda _: ()), OK)
+    assert history.served(["east"], 0.0) == 1
+    assert history.served(["east", "west"], 0.0) == 0
+    assert history.tried(["east"], 0.0) == 1
+
+
+def test_who_waits_is_woken_by_what_ends(tmp_path):
+    history = History(tmp_path / "history.jsonl")
+    sent = history.invoke(1, "east", Act.APPEND, "ledger", lambda number: (number,))
+    Thread(target=history.complete, args=(sent, OK)).start()
+    assert history.wait(lambda: bool(history.operations()), timedelta(seconds=5))
+    assert not history.wait(lambda: False, timedelta(seconds=0.01))

@@ -1,0 +1,65 @@
+"""The sweep replays concurrent observers exactly, and finds an observer that swallows errors."""
+
+import secrets
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+
+import pytest
+
+from analysis.core.verdict import Finding, Outcome, conclude
+from probes.cluster import Cluster, Completed
+from probes.observers.cilium.api import read_answers
+from probes.runtime.errors import ApiError
+from tools.sweep.failures import failures_of
+from tools.sweep.recording import Recording
+from tools.sweep.replay import Judged, is_flip, sweep
+
+
+def check(facts, require):
+    violations = [Finding(node, "Ready", "not Ready") for node in facts.nodes]
+    require(conclude(expected="all nodes are Ready", examined=1, violations=violations))
+
+
+@pytest.mark.parametrize(("swallows", "flips"), [(False, 0), (True, 5)])
+def test_an_observer_that_swallows_errors_is_found(monkeypatch, swallows, flips):
+    cluster = object.__new__(Cluster)
+    cluster.region, cluster.retries = "east", 0
+
+    def observe(*_):
+        try:
+            with ThreadPoolExecutor() as pool:
+                return pool.submit(lambda: cluster.items(f"/{secrets.token_hex(4)}")).result()
+        except ApiError:
+            if swallows:
+                return []
+            raise
+
+    monkeypatch.setattr("tools.sweep.recording.observe", observe)
+    monkeypatch.setattr(Cluster, "_send", lambda *_: SimpleNamespace(data=b'{"items": ["node-1"]}'))
+    recording = Recording(SimpleNamespace(plan=None), "run", None, [("X-1", __name__, "check")])
+    recording.facts["nodes"] = recording.record("nodes", None)
+    monkeypatch.setattr(Cluster, "_send", lambda *_: pytest.fail("a replay sends nothing"))
+    result = sweep(recording, "nodes")
+    assert (result.requests, result.points, result.compound) == (1, 5, 0)
+    assert [flip.partition(" | ")[0] for flip in result.flips] == ["X-1 violated -> met"] * flips
+
+
+def judged(outcome, examined=2):
+    return Judged(outcome, "", examined, set())
+
+
+@pytest.mark.parametrize("before", [Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE])
+def test_a_verdict_may_only_become_inconclusive(before):
+    allowed = {after for after in Outcome if not is_flip(judged(before), judged(after), "timeout")}
+    assert allowed == {before, Outcome.INCONCLUSIVE}
+
+
+def test_met_over_fewer_objects_is_a_flip():
+    assert is_flip(judged(Outcome.MET), judged(Outcome.MET, 1), "timeout")
+
+
+def test_one_command_of_a_batch_fails():
+    response = Completed(0, b"\x1ea\none\n\x1e=0 \n\x1eb\ntwo\n\x1e=0 \n", b"")
+    failed = failures_of("exec", "ask a x\nask b y\n")["a-fails"](response)
+    answers = read_answers(failed.stdout.decode())
+    assert [(each.exit_code, each.text) for each in answers.values()] == [(1, ""), (0, "two")]
