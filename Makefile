@@ -29,7 +29,7 @@ help: ## List the targets
 setup: ## Install what is missing: system tools (apt) and Python packages (.venv)
 	@tools/setup.sh --dev
 
-verify: ## Verify ENV and write reports; fails unless the gate passes (docs/gate.md)
+verify: ## Verify ENV and write reports; fails unless the gate passes (docs/reference/gate.md)
 	@tools/setup.sh
 	@$(PYTEST) suites/ -n auto --env '$(ENV)' $(ARGS)
 
@@ -67,7 +67,7 @@ bench: ## Measure speed and memory (reports/bench.json)
 	@tools/setup.sh --dev
 	@$(PYTHON_BIN) tools/bench.py $(ARGS)
 
-plots: ## Draw what bench measured of growth (docs/performance/*.svg)
+plots: ## Draw what bench measured of growth (docs/internals/performance/*.svg)
 	@tools/setup.sh --dev
 	@$(PYTHON_BIN) tools/plots.py $(ARGS)
 
@@ -78,7 +78,7 @@ lab-up: ## Bring the lab NAME up and keep it
 lab-down: ## Take the lab NAME down
 	@$(PYTHON_BIN) -m provision down '$(NAME)'
 
-schema: ## Write docs/environment.schema.json again, after a change to the environment file's models
+schema: ## Write docs/reference/environment.schema.json again, after a change to the environment file's models
 	@tools/setup.sh
 	@$(PYTHON_BIN) -m provision.environment.schema
 

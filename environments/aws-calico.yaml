@@ -1,5 +1,5 @@
 # Three regions on AWS, one kubeadm cluster in each, joined by Calico with BGP route reflectors.
-# Copy this file and write down your own design; docs/environment.md explains every key. Delete the sections `database` and
+# Copy this file and write down your own design; docs/reference/environment.md explains every key. Delete the sections `database` and
 # `policy` if you have neither. Secrets do not belong here but in the kubeconfig.
 
 name: aws-calico
@@ -60,7 +60,7 @@ underlay:
   path_mtu: 1500             # at most 8500: larger packets do not get through peerings between regions
   operators: [198.51.100.20/32]  # your people and pipelines; nobody else may use SSH and the API
   open_ports: [22, 6443, 30000-32767]
-  # cloud_facts: aws  # ask AWS about routes, peerings and security groups; docs/cloud-facts.md
+  # cloud_facts: aws  # ask AWS about routes, peerings and security groups; docs/guides/cloud-facts.md
 
 # How nodes are reached by SSH. Without it NET-UNDR-012 and NET-UNDR-017 are inconclusive.
 # ssh:
@@ -93,7 +93,7 @@ database:
   #   certificate: ~/.meshproof/prod/client.root.crt
   #   key: ~/.meshproof/prod/client.root.key
 
-# What the network policy is for (docs/policy.md). Everything to and from the database that is not listed must be blocked.
+# What the network policy is for (docs/reference/areas/policy.md). Everything to and from the database that is not listed must be blocked.
 policy:
   roles:
     database: app=cockroachdb

@@ -1,5 +1,5 @@
 # Three regions on Azure, one k3s cluster in each, joined by Cilium Cluster Mesh.
-# Copy this file and write down your own design; docs/environment.md explains every key. Delete the sections `database` and
+# Copy this file and write down your own design; docs/reference/environment.md explains every key. Delete the sections `database` and
 # `policy` if you have neither. Secrets do not belong here but in the kubeconfig.
 
 name: azure-cilium
@@ -54,7 +54,7 @@ underlay:
   path_mtu: 1500
   operators: [198.51.100.20/32]  # your people and pipelines; nobody else may use SSH and the API
   open_ports: [22, 6443, 30000-32767]  # rules 100, 200 and 300
-  # cloud_facts: azure  # ask Azure about routes, peerings and security groups; docs/cloud-facts.md
+  # cloud_facts: azure  # ask Azure about routes, peerings and security groups; docs/guides/cloud-facts.md
 
 # How nodes are reached by SSH. Without it NET-UNDR-012 and NET-UNDR-017 are inconclusive.
 # ssh: {user: ubuntu, identity_file: ~/.ssh/mesh, jump: ubuntu@bastion.example.net}
@@ -83,7 +83,7 @@ database:
   #   certificate: ~/.meshproof/prod/client.root.crt
   #   key: ~/.meshproof/prod/client.root.key
 
-# What the network policy is for (docs/policy.md). Everything to and from the database that is not listed must be blocked.
+# What the network policy is for (docs/reference/areas/policy.md). Everything to and from the database that is not listed must be blocked.
 policy:
   roles:
     database: app=cockroachdb

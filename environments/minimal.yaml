@@ -1,4 +1,4 @@
-# Everything that an environment file must say. The rest has defaults; docs/environment.md explains every key.
+# Everything that an environment file must say. The rest has defaults; docs/reference/environment.md explains every key.
 # By default contexts are named like their regions, and are in $KUBECONFIG or ~/.kube/config.
 
 name: minimal

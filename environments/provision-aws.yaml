@@ -1,5 +1,5 @@
 # Creates three kubeadm clusters on AWS, joined by Calico with BGP, and CockroachDB across them. This costs money.
-# Edit the two lines marked CHANGE, then run `python -m provision plan` on the file. See docs/provisioning.md.
+# Edit the two lines marked CHANGE, then run `python -m provision plan` on the file. See docs/guides/provisioning.md.
 
 name: mesh-aws
 profile: aws-calico

@@ -1,5 +1,5 @@
 # Creates three k3s clusters on Azure, joined by Cilium Cluster Mesh, and CockroachDB across them. This costs money.
-# Edit the two lines marked CHANGE, then run `python -m provision plan` on the file. See docs/provisioning.md.
+# Edit the two lines marked CHANGE, then run `python -m provision plan` on the file. See docs/guides/provisioning.md.
 
 name: mesh-azure
 profile: azure-cilium

@@ -1,5 +1,5 @@
 # Installs three kubeadm clusters, Calico and CockroachDB on your own Debian or Ubuntu machines, which must reach each
-# other at their private addresses. See docs/provisioning.md.
+# other at their private addresses. See docs/guides/provisioning.md.
 
 name: mesh-ssh
 

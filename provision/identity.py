@@ -156,7 +156,7 @@ def _unusable(handle: ClusterHandle, error: KubeconfigError) -> ProvisionError:
         "the context cannot be used",
         where=f"{handle.region} ({handle.kubeconfig}, context {handle.context})",
         observed=str(error),
-        remedy="correct that setting; docs/attach.md lists what is supported in a kubeconfig",
+        remedy="correct that setting; docs/guides/attach.md lists what is supported in a kubeconfig",
     )
 
 

@@ -1,4 +1,4 @@
-"""Provision an environment in three stages: infrastructure, bootstrap, add-ons. See docs/provisioning.md."""
+"""Provision an environment in three stages: infrastructure, bootstrap, add-ons. See docs/guides/provisioning.md."""
 
 from __future__ import annotations
 
@@ -232,5 +232,5 @@ def _require_tools(tools: Iterable[str]) -> None:
     if missing := [tool for tool in dict.fromkeys(tools) if not shutil.which(tool)]:
         raise ProvisionError(
             f"{', '.join(missing)} not found on the PATH; nothing was changed",
-            remedy="install the prerequisites that docs/provisioning.md lists",
+            remedy="install the prerequisites that docs/guides/provisioning.md lists",
         )

@@ -160,7 +160,7 @@ def resolve_environment(spec: str) -> Environment:
             f"no such file{did_you_mean(spec, known)}",
             where=f"--env {spec}",
             expected="an environment file, lab, or lab:PROFILE",
-            remedy="docs/environment.md explains the file; environments/ holds samples to copy",
+            remedy="docs/reference/environment.md explains the file; environments/ holds samples to copy",
         )
     return load_environment(path)
 

@@ -1,4 +1,4 @@
-"""The gate: whether a run passes, given its verdicts, the scope and the waivers (docs/gate.md). No I/O."""
+"""The gate: whether a run passes, given its verdicts, the scope and the waivers (docs/reference/gate.md). No I/O."""
 
 from __future__ import annotations
 

@@ -385,7 +385,7 @@ def as_growth_table(growth: Mapping[Size, Samples]) -> str:
 def as_markdown(taken: Mapping[str, Taken], host: dict[str, Any]) -> str:
     """What `bench.md` holds."""
     where = ", ".join(f"{name} {value}" for name, value in host.items())
-    note = "Whole processes, medians. Budgets are aims, not assertions. How each is measured: docs/performance.md."
+    note = "Whole processes, medians. Budgets are aims, not assertions. Method: docs/internals/performance.md."
     parts = [f"# Speed and memory\n\nMachine: {where}.\n\n{note}\n"]
     for profile, one in taken.items():
         parts.append(f"\n## {profile}\n\n{as_table(one.figures)}")

@@ -1,4 +1,4 @@
-"""Draw what `make bench` measured of growth: `docs/performance/*.svg`.
+"""Draw what `make bench` measured of growth: `docs/internals/performance/*.svg`.
 
     python tools/plots.py [BENCH_JSON]
 
@@ -23,7 +23,7 @@ mpl.use("svg")
 from matplotlib import pyplot as plt
 
 ROOT = Path(__file__).resolve().parent.parent
-FOLDER = ROOT / "docs" / "performance"
+FOLDER = ROOT / "docs/internals/performance"
 REGIONS, NODES_IN_REGION = 3, 3
 """Growth in pods is drawn for labs of so many regions, growth in regions for labs of so many nodes in each."""
 

@@ -1,4 +1,4 @@
 """`lab:kubeadm`: real Kubernetes on nodes made of namespaces, installed by the SSH bootstrap stage.
 
-See docs/lab-kubeadm.md.
+See docs/guides/lab-kubeadm.md.
 """

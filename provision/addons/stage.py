@@ -1,4 +1,4 @@
-"""Which add-ons an environment gets, and in which order. See docs/addons.md."""
+"""Which add-ons an environment gets, and in which order. See docs/reference/addons.md."""
 
 from __future__ import annotations
 
@@ -97,7 +97,9 @@ def install_addons(
     """
     check_addons(environment)
     if missing := [tool for tool in required_tools(environment) if not shutil.which(tool)]:
-        raise ProvisionError(f"not found on PATH: {', '.join(missing)}", remedy="install it; see docs/addons.md")
+        raise ProvisionError(
+            f"not found on PATH: {', '.join(missing)}", remedy="install it; see docs/reference/addons.md"
+        )
     plan, selected = environment.plan(), selected_addons(environment)
     handles = {handle.region: handle for handle in clusters}
     installation = Installation(plan, environment.addons, handles, {}, folder / _CERTS, environment.probes.image)

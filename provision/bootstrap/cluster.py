@@ -1,4 +1,4 @@
-"""The entry point of the bootstrap stage. See docs/bootstrap.md."""
+"""The entry point of the bootstrap stage. See docs/internals/bootstrap.md."""
 
 from __future__ import annotations
 

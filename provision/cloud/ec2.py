@@ -39,7 +39,10 @@ _ADVICE = {
         "the AWS credentials are missing, invalid or expired",
         "renew them (`aws sso login`, AWS_PROFILE), then run the command again",
     ),
-    "UnauthorizedOperation|AccessDenied.*": ("permission denied", "attach the IAM policies in docs/permissions/"),
+    "UnauthorizedOperation|AccessDenied.*": (
+        "permission denied",
+        "attach the IAM policies in docs/reference/permissions/",
+    ),
     "InsufficientInstanceCapacity|Unsupported": (
         "AWS has no capacity for this instance type in this zone",
         "try again later, change provider.machine_type, or run `down` and choose another zone in provider.zones",

@@ -22,7 +22,7 @@ from provision.json_documents import json_documents
 if TYPE_CHECKING:
     from provision.environment.model import Environment
 
-SAMPLE = "networks: with the networks of all regions; docs/cloud-facts.md has an example"
+SAMPLE = "networks: with the networks of all regions; docs/guides/cloud-facts.md has an example"
 
 
 def read_cloud_file(path: Path, regions: Collection[str]) -> Networks:
@@ -46,7 +46,7 @@ def read_cloud_file(path: Path, regions: Collection[str]) -> Networks:
         raise EnvironmentFileError(
             path,
             [replace(problem, line=document.line(problem.location)) for problem in problems],
-            guide="docs/cloud-facts.md",
+            guide="docs/guides/cloud-facts.md",
         )
     return TypeAdapter(Networks).validate_python(facts.model_dump())
 
@@ -77,7 +77,7 @@ def cloud_file_of(environment: Environment, answers: Mapping[str, Path]) -> str:
         raise ProvisionError(
             f"the cloud of {environment.name} cannot be asked",
             expected="underlay.cloud to be aws or azure",
-            remedy="write the file by hand, as docs/cloud-facts.md explains",
+            remedy="write the file by hand, as docs/guides/cloud-facts.md explains",
         )
     if not answers:
         return _written(ask_cloud(environment.cloud, regions))

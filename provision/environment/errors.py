@@ -69,7 +69,9 @@ class EnvironmentFileError(ProvisionError):
         guide: the page that explains its keys.
     """
 
-    def __init__(self, path: Path, problems: Iterable[Problem], *, guide: str = "docs/environment.md") -> None:
+    def __init__(
+        self, path: Path, problems: Iterable[Problem], *, guide: str = "docs/reference/environment.md"
+    ) -> None:
         self.path = path
         self.guide = guide
         self.problems = tuple(sorted(problems, key=lambda problem: problem.line))
@@ -126,7 +128,7 @@ def _words(error: ErrorDetails, location: Location, model: type[BaseModel]) -> t
         case "union_tag_not_found":
             return "has no kind", f"kind: {' or kind: '.join(PROVIDERS)}"
         case _:
-            return _WRONG_TYPES.get(kind, (error["msg"], "see docs/environment.md"))
+            return _WRONG_TYPES.get(kind, (error["msg"], "see docs/reference/environment.md"))
 
 
 _WRONG_TYPES = {

@@ -1,6 +1,6 @@
 """The environment file as typed data: what somebody designed, and where its clusters are.
 
-Its sections are in `sections`. docs/environment.md explains the file to its readers, and the descriptions of the
+Its sections are in `sections`. docs/reference/environment.md explains the file to users, and the descriptions of the
 models' fields are theirs too, by way of the JSON schema. What a single value must be like is said with the models; what
 values must be like together is in `checks`.
 """

@@ -1,6 +1,6 @@
 """The JSON schema of the environment file, for editors that complete and check as one types.
 
-Run as a module it writes docs/environment.schema.json; a test fails when that file is not current.
+Run as a module it writes docs/reference/environment.schema.json; a test fails when that file is not current.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from analysis.core.plan import UnderlayPlan
 from provision.environment.model import Environment
 from provision.environment.values import write_duration, write_port_range
 
-SCHEMA_FILE = Path(__file__).resolve().parents[2] / "docs" / "environment.schema.json"
+SCHEMA_FILE = Path(__file__).resolve().parents[2] / "docs/reference/environment.schema.json"
 
 
 class _FileSchema(GenerateJsonSchema):

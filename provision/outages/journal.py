@@ -96,7 +96,7 @@ class Journal:
                 where=str(self.path),
                 observed=f"{type(error).__name__}: {error}",
                 cause="it was edited, or written by another version of this project",
-                remedy="put the environment right by hand (docs/outages.md says what each outage does), then delete "
+                remedy="restore the environment by hand (docs/guides/outages.md describes each outage), then delete "
                 "the file; a lab is best taken down",
             ) from None
 

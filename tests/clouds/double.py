@@ -13,7 +13,7 @@ from werkzeug import Request, Response
 from werkzeug.serving import make_server
 
 ROOT = Path(__file__).resolve().parents[2]
-PERMISSIONS = ROOT / "docs" / "permissions"
+PERMISSIONS = ROOT / "docs/reference/permissions"
 AZ_HOME = ROOT / ".tools" / "az"
 LOST = "lost"
 """In place of an error code: carry out the request, then close the connection without a response."""

@@ -1,1 +1,1 @@
-"""Fault injection into the suite's own API and exec requests (docs/sweep.md)."""
+"""Fault injection into the suite's own API and exec requests (docs/internals/api-failure-sweep.md)."""

@@ -1,4 +1,6 @@
-"""Fail each API and exec request of a lab run in turn; a verdict may only become inconclusive (docs/sweep.md).
+"""Fail each API and exec request of a lab run in turn; a verdict may only become inconclusive.
+
+See docs/internals/api-failure-sweep.md.
 
 Exit code: 0 when no verdict flipped, 1 otherwise, 2 for a mistake in the arguments, 130 when interrupted.
 """

@@ -1,5 +1,5 @@
 about: The other regions are reached by a transit gateway. All probes get through.
-source: docs/cloud-facts.md of the product names this limit
+source: docs/guides/cloud-facts.md of the product names this limit
 version: EC2 API 2016-11-15
 xfail: Not supported yet, transit gateways.
 kind: aws

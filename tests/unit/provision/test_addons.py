@@ -193,7 +193,7 @@ def policy_world(kind, plan):
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("same_region", [False, True])
 def test_the_policy_allows_what_is_intended(kind, same_region):
-    """And nothing else, except that NetworkPolicy cannot tell remote pods apart (docs/addons.md)."""
+    """And nothing else, except that NetworkPolicy cannot tell remote pods apart (docs/reference/addons.md)."""
     allow = [
         {"from": "database", "to": "database", "ports": [26257, 8080]},
         {"from": "client", "to": "database", "ports": [26257], "same_region": same_region},

@@ -17,7 +17,7 @@ from analysis.policy.lint.report import COLOURED, as_text
 from analysis.policy.lint.run import Linted, lint
 from tests.unit.analysis.policy.vectors import document
 
-SAMPLE = Path(__file__).parents[4] / "docs" / "policy-sample.yaml"
+SAMPLE = Path(__file__).parents[4] / "docs/guides/policy-sample.yaml"
 Run = Callable[..., tuple[int, str]]
 
 CALICO = """
@@ -449,7 +449,7 @@ def test_colours_are_for_terminals_alone(run: Run) -> None:
 
 def test_the_page_shows_what_is_really_printed(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(SAMPLE.parents[1])
-    _, text = run("docs/policy-sample.yaml")
+    _, text = run("docs/guides/policy-sample.yaml")
     assert text in (SAMPLE.parent / "policy-lint.md").read_text(encoding="utf-8")
 
 

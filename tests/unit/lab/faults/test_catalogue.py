@@ -25,7 +25,7 @@ UNPROVEN = {
     "aws-calico": {"NET-MTU-007", "NET-POL-018", *OF_THE_DATABASE},
     "azure-cilium": OF_THE_DATABASE,
 }
-"""Checked, and not broken by any fault; docs/proof.md says why."""
+"""Checked, and not broken by any fault; docs/internals/fault-injection.md says why."""
 
 
 @pytest.fixture(scope="module")
@@ -76,5 +76,5 @@ def test_every_check_has_a_fault_of_its_own_but_for_the_known_few(profile, requi
 
 
 def test_the_page_about_the_proof_names_what_is_unproven():
-    page = (ROOT / "docs/proof.md").read_text()
+    page = (ROOT / "docs/internals/fault-injection.md").read_text()
     assert all(requirement in page for unproven in UNPROVEN.values() for requirement in unproven)

@@ -243,7 +243,7 @@ def test_the_remedy_grants_permissions_where_calico_runs(mesh, cluster, calico_p
     applied = subprocess.check_output(["sh", "-c", f'kubectl() {{ cat "$5"; }}; {remedy}'], cwd=pytestconfig.rootpath)
     places = {found["metadata"].get("namespace") for found in yaml.safe_load_all(applied)}
     assert places == {None, "meshproof", "kube-system", namespace}
-    assert remedy.replace("us-east-1", "CONTEXT") in (pytestconfig.rootpath / "docs/attach.md").read_text()
+    assert remedy.replace("us-east-1", "CONTEXT") in (pytestconfig.rootpath / "docs/guides/attach.md").read_text()
 
 
 def test_a_missing_namespace_that_may_be_made_is_no_problem(mesh, cluster, calico_pods):

@@ -16,7 +16,7 @@ from provision.environment.errors import EnvironmentFileError
 from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_of
 
 ROOT = Path(__file__).parents[4]
-SAMPLE = ROOT / "docs" / "cloud-sample.yaml"
+SAMPLE = ROOT / "docs/guides/cloud-sample.yaml"
 REGIONS = ("us-east-1", "us-east-2")
 
 

@@ -309,7 +309,7 @@ def _keys(schema: dict[str, Any]) -> list[tuple[str, str]]:
 
 @pytest.mark.parametrize(("section", "key"), _keys(json.loads(SCHEMA_FILE.read_text())))
 def test_every_key_is_documented(section: str, key: str) -> None:
-    """docs/environment.md has a heading for each section, and below it a table row for each of its keys."""
+    """docs/reference/environment.md has a heading for each section, and below it a table row for each of its keys."""
     headings = {
         "": "The file",
         "AttachSettings": "provider",
@@ -336,6 +336,6 @@ def test_every_key_is_documented(section: str, key: str) -> None:
         "OutageSettings": "outages",
         "Probes": "probes",
     }
-    chapters = re.split(r"^## ", (ROOT / "docs" / "environment.md").read_text(), flags=re.MULTILINE)
+    chapters = re.split(r"^## ", (ROOT / "docs/reference/environment.md").read_text(), flags=re.MULTILINE)
     chapter = next(text for text in chapters if text.splitlines()[0].strip("`") == headings[section])
     assert re.search(rf"^\| `{key}` \|", chapter, flags=re.MULTILINE), f"document `{key}` under {headings[section]}"

@@ -1,4 +1,4 @@
-# What a cloud says of its networks: two regions of AWS with two nodes each. docs/cloud-facts.md explains it.
+# What a cloud says of its networks: two regions of AWS with two nodes each. docs/guides/cloud-facts.md explains it.
 
 networks:
   - {region: us-east-1, cidr: 10.0.0.0/16, subnets: [10.0.1.0/24]}
