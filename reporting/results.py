@@ -6,9 +6,9 @@ from dataclasses import dataclass
 
 import pytest
 
+from analysis.core.layer import Layer
 from analysis.core.plan import Waiver
 from analysis.core.verdict import Outcome
-from analysis.diagnosis.root_cause import Layer
 from fixtures.evidence import EvidenceRecord
 from fixtures.serial import from_json, to_json
 

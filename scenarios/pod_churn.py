@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, TypeAlias, TypeVar
 import pytest
 
 from analysis.core.formatting import listed
+from analysis.core.layer import Layer
 from analysis.core.plan import Cni
-from analysis.diagnosis.root_cause import Layer
 from analysis.facts import Addressing, Gap
 from analysis.routing.convergence import Change, History, Noticed, Sample, timeline
 from kube.labels import churn_prefix

@@ -9,9 +9,9 @@ from itertools import combinations
 
 from analysis.core.cidr import ADDRESS_BITS, PrefixTable, overlaps
 from analysis.core.formatting import count, file_first, gap_findings, listed, qualified, unseen_regions
+from analysis.core.layer import Layer
 from analysis.core.plan import Cni, Plan, RegionPlan
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.diagnosis.root_cause import Layer
 from analysis.facts import Addressing, Block, Inventory, MeshConfiguration, Network, Networks, Node, Pool
 from analysis.routing.expected import is_reflector
 

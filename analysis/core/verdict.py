@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 
-from analysis.diagnosis.root_cause import Layer
+from analysis.core.layer import Layer
 
 
 class Outcome(str, Enum):

@@ -15,32 +15,8 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
-from enum import Enum
 
-
-class Layer(str, Enum):
-    """The layers that a packet between two pods stands on, lowest first; hygiene stands beside them.
-
-    The control plane is what must be right before clusters can be in session at all: identities, settings,
-    certificates, components and rights. What they then tell each other is the RIB, whether BGP carries it or agents
-    read it in each other's stores; what nodes forward by is the FIB.
-    """
-
-    ADDRESSING = "addressing"
-    UNDERLAY = "underlay"
-    CONTROL = "control"
-    SESSION = "session"
-    RIB = "rib"
-    FIB = "fib"
-    ENCAPSULATION = "encapsulation"
-    MTU = "mtu"
-    POLICY = "policy"
-    DNS = "dns"
-    TLS = "tls"
-    SQL = "sql"
-    SERVICE = "service"
-    HYGIENE = "hygiene"
-
+from analysis.core.layer import Layer
 
 _HEIGHT = {layer: height for height, layer in enumerate(Layer)}
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from analysis.core.formatting import gap_findings, megabytes
+from analysis.core.layer import Layer
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.diagnosis.root_cause import Layer
 from analysis.facts import Database, Gateway
 from analysis.formation.members import database_of, host_of, planned_members, untold
 

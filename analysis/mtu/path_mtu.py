@@ -20,9 +20,9 @@ from analysis.core.formatting import (
     qualified,
     unseen_regions,
 )
+from analysis.core.layer import Layer
 from analysis.core.plan import Encapsulation, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
-from analysis.diagnosis.root_cause import Layer
 from analysis.facts import (
     Addressing,
     BulkTransfer,

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from analysis.core.formatting import count, gap_findings, listed
+from analysis.core.layer import Layer
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.diagnosis.root_cause import Layer
 from analysis.facts import Gap
 
 

@@ -15,9 +15,9 @@ from analysis.core.formatting import (
     together,
     unseen_regions,
 )
+from analysis.core.layer import Layer
 from analysis.core.plan import Cni, Encapsulation, Plan, RegionPlan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
-from analysis.diagnosis.root_cause import Layer
 from analysis.facts import Addressing, Components, Forwarding, Inventory, MeshConfiguration, Pool, ReachabilityMatrix
 from analysis.routing.expected import planned_nodes
 

@@ -19,9 +19,9 @@ from analysis.core.formatting import (
     together,
     unseen_regions,
 )
+from analysis.core.layer import Layer
 from analysis.core.plan import Cni, Encapsulation, Plan, RegionPlan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
-from analysis.diagnosis.root_cause import Layer
 from analysis.facts import Addressing, FibRoute, Forwarding, Inventory, MeshConfiguration, Node, Pool, RibRoute, Routing
 from analysis.facts.forwarding import FROM_CILIUM_MAPS
 from analysis.routing.expected import RemoteBlock, address_hosts, is_reflector, remote_blocks

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Network
 from typing import Any
 
-from analysis.diagnosis.root_cause import Layer
+from analysis.core.layer import Layer
 from analysis.facts import SecurityRule
 from lab.cloud import ANYBODY, FORWARDED, SUBNET_BRIDGE, TABLE, TCP, TRAFFIC, UDP, rule_text, security_group
 from lab.faults.model import Command, Confirm, Control, Fault, Patch

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from analysis.core.layer import Layer
 from analysis.core.plan import DatabasePlan
-from analysis.diagnosis.root_cause import Layer
 from analysis.formation.members import database_of
 from lab.database.certificates import STORE
 from lab.database.dcs import PEER_PORT

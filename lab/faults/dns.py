@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from typing import Any
 
-from analysis.diagnosis.root_cause import Layer
+from analysis.core.layer import Layer
 from analysis.facts import POSTGRESQL, SecurityRule
 from lab.agents_config import host_tree
 from lab.cloud import ANYBODY, UDP

@@ -8,8 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
+from analysis.core.layer import Layer
 from analysis.core.plan import DatabasePlan
-from analysis.diagnosis.root_cause import Layer
 from analysis.formation.members import database_of
 from lab.faults.database import KNOCKED, budget_path, database_fault
 from lab.faults.model import Control, Create, Delete, Fault, FaultError, Patch

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Protocol
 
+from analysis.core.layer import Layer
 from analysis.core.plan import Plan
-from analysis.diagnosis.root_cause import Layer
 
 
 class FaultError(Exception):

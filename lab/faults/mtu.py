@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from analysis.core.layer import Layer
 from analysis.core.plan import DatabasePlan
-from analysis.diagnosis.root_cause import Layer
 from lab.faults.model import Command, Confirm, Control, Fault, Filter, Step
 from lab.faults.steps import between, dropped_in, place, table_is_loaded
 from lab.topology import UNDERLAY_MTU, LabNode, LabRegion

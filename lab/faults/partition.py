@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from analysis.diagnosis.root_cause import Layer
+from analysis.core.layer import Layer
 from lab.faults.cloud import SEVERED, LinkShut, router
 from lab.faults.model import Fault
 from lab.topology import LabTopology

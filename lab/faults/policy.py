@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from analysis.core.layer import Layer
 from analysis.core.plan import PolicyPlan
-from analysis.diagnosis.root_cause import Layer
 from analysis.formation.members import database_of
 from lab.faults.database import DOWN
 from lab.faults.model import Confirm, Create, Fault, Patch, Step

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-from analysis.diagnosis.root_cause import Layer
+from analysis.core.layer import Layer
 from analysis.facts import SecurityRule
 from lab.cloud import ICMP, TCP
 from lab.faults.cloud import from_sources, group_changed, group_says, with_rule, without_rule

@@ -11,7 +11,7 @@ from datetime import timedelta
 from ipaddress import IPv4Address
 from typing import Any
 
-from analysis.diagnosis.root_cause import Layer
+from analysis.core.layer import Layer
 from lab.cloud import SUBNET_BRIDGE
 from lab.faults.detour import Detour, is_led_astray, tunnels_to
 from lab.faults.model import Command, Confirm, Control, Create, Fault, Filter, Patch

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 
+from analysis.core.layer import Layer
 from analysis.core.plan import Cni
-from analysis.diagnosis.root_cause import Layer
 from analysis.formation.members import database_of
 from lab.database.health import members, pod_place, primary_region, rows_of, run_sql
 from lab.faults.database import database_fault, replicated, stateful_set_path

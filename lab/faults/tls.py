@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
+from analysis.core.layer import Layer
 from analysis.core.plan import DatabasePlan
-from analysis.diagnosis.root_cause import Layer
 from analysis.formation.members import database_of
 from analysis.tls.certificates import planned_names
 from lab.database.health import pod_place, primary_region, rows_of, run_sql

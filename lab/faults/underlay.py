@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from ipaddress import IPv4Address
 
-from analysis.diagnosis.root_cause import Layer
+from analysis.core.layer import Layer
 from lab.agents_config import host_tree
 from lab.cloud import NOT_TRANSITIVE
 from lab.faults.cloud import SEVERED, RulesChanged, from_sources, group_changed, group_says, router, without_rule

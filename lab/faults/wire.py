@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from analysis.diagnosis.root_cause import Layer
+from analysis.core.layer import Layer
 from analysis.facts import SecurityRule
 from lab.cloud import ANYBODY, CHECKED, TABLE, UDP
 from lab.faults.cloud import RulesChanged, group_changed, router, with_rule

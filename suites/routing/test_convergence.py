@@ -7,8 +7,8 @@ from ipaddress import IPv4Network
 import pytest
 
 from analysis.addressing.allocation import borrowable_address, spare_block
+from analysis.core.layer import Layer
 from analysis.core.verdict import not_applicable
-from analysis.diagnosis.root_cause import Layer
 from analysis.routing.convergence import judge_followed
 from analysis.routing.expected import remote_blocks
 from scenarios.control_plane_outage import knows_address

@@ -6,9 +6,9 @@ from collections import defaultdict
 from dataclasses import replace
 
 from analysis.core.formatting import gap_findings, listed, unseen_regions
+from analysis.core.layer import Layer
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Outcome, Verdict, conclude
-from analysis.diagnosis.root_cause import Layer
 from analysis.facts import Database, Enforcement, HealthAnswer, Workloads
 from analysis.formation.client_access import OK, judge_crossings
 from analysis.formation.membership import judge_links, judge_live_nodes

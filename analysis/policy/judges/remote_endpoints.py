@@ -7,9 +7,9 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 from analysis.core.formatting import gap_findings, listed
+from analysis.core.layer import Layer
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.diagnosis.root_cause import Layer
 from analysis.facts import Policies, RemoteKnowledge
 from analysis.policy.judges.labels import database_pods
 

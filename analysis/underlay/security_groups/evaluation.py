@@ -15,9 +15,9 @@ from ipaddress import IPv4Network
 from itertools import chain
 
 from analysis.core.formatting import gap_findings, listed
+from analysis.core.layer import Layer
 from analysis.core.plan import Cni, Encapsulation, Plan, RegionPlan
 from analysis.core.verdict import Finding
-from analysis.diagnosis.root_cause import Layer
 from analysis.facts import Door, Instance, Networks, SecurityGroup, SecurityRule
 from analysis.underlay.ports import CLOSED_TO_THE_INTERNET, PORTS, Doors
 from analysis.underlay.security_groups.flow_sets import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ipaddress import IPv4Network
 from typing import Any
 
-from analysis.diagnosis.root_cause import Layer
+from analysis.core.layer import Layer
 from lab.calico.seed import block_affinity, empty_block
 from lab.faults import shared
 from lab.faults.calico.place import CALICO, EAST, OHIO, WEST

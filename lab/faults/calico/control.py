@@ -7,7 +7,7 @@ from base64 import b64encode
 from collections.abc import Mapping
 from typing import Any
 
-from analysis.diagnosis.root_cause import Layer
+from analysis.core.layer import Layer
 from lab.calico.control_plane import (
     CONTROLLERS_RULES,
     FEDERATION_ACCOUNT,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from analysis.diagnosis.root_cause import Layer
+from analysis.core.layer import Layer
 from analysis.formation.members import database_of
 from lab.calico.control_plane import FEDERATION_ACCOUNT, TYPHA
 from lab.calico.felix import OWN_ADDRESS_ONLY, RAW_CHAIN

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from analysis.diagnosis.root_cause import Layer
+from analysis.core.layer import Layer
 from lab.calico.birdconfig import TUNNEL_DEVICE
 from lab.faults import shared
 from lab.faults.calico.place import CALICO, EAST, OHIO, WEST

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from analysis.diagnosis.root_cause import Layer
+from analysis.core.layer import Layer
 from lab.calico.birdconfig import TUNNEL_DEVICE
 from lab.calico.resources import REFLECTOR_ANNOTATION
 from lab.faults.calico.bird import (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from analysis.diagnosis.root_cause import Layer
+from analysis.core.layer import Layer
 from lab.cilium.cni import ADDRESS_ANNOTATION
 from lab.faults import shared
 from lab.faults.cilium.place import CONFIG, EASTUS, EUROPE, SYSTEM, WESTUS, cilium_node

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from analysis.diagnosis.root_cause import Layer
+from analysis.core.layer import Layer
 from lab.cilium.keys import NODES, config_key
 from lab.cilium.names import ADMIN_SECRET, CLUSTERMESH_SECRET, REMOTE_SECRET, REMOTE_USER, SERVER_SECRET
 from lab.cilium.settings import FOLDER

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from analysis.diagnosis.root_cause import Layer
+from analysis.core.layer import Layer
 from lab.cilium.datapath import HEADER, MTU_SETTING, ROUTE_MTU
 from lab.faults import mtu
 from lab.faults.cilium.place import CONFIG, EASTUS, EUROPE, WESTUS

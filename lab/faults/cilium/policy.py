@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from analysis.diagnosis.root_cause import Layer
+from analysis.core.layer import Layer
 from lab.cilium.isolation import CLUSTER_KEY, NAMESPACE_KEY
 from lab.cilium.keys import NAMESPACE_ANNOTATION
 from lab.faults.cilium.place import CILIUM, CONFIG, EASTUS, EUROPE, LAB, WESTUS

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from analysis.diagnosis.root_cause import Layer
+from analysis.core.layer import Layer
 from lab.cilium.datapath import HOST_DEVICE, TUNNEL_DEVICE
 from lab.faults import shared
 from lab.faults.cilium.place import EASTUS, EUROPE, WESTUS

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from analysis.diagnosis.root_cause import Layer
+from analysis.core.layer import Layer
 from lab.cilium.datapath import HOST_DEVICE, ROUTE_MTU, TUNNEL_DEVICE
 from lab.cilium.keys import NODES
 from lab.cilium.names import CLUSTERMESH_SECRET

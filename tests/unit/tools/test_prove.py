@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from analysis.diagnosis.root_cause import Layer
+from analysis.core.layer import Layer
 from lab.faults.model import Fault
 from tools import proof
 from tools.proof import Past, Record, Revision, Trial

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
+from analysis.core.layer import Layer
 from analysis.core.verdict import Outcome
-from analysis.diagnosis.root_cause import Layer
 from analysis.facts import COCKROACHDB, Database, DatabaseNode, Gap, NodeRole, Workloads
 from analysis.formation import client_access, join_list, membership, namespaces, placement, scheduling, versions
 from analysis.formation.members import planned_members

@@ -448,7 +448,7 @@ def test_colours_are_for_terminals_alone(run: Run) -> None:
 
 
 def test_the_page_shows_what_is_really_printed(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(SAMPLE.parents[1])
+    monkeypatch.chdir(SAMPLE.parents[2])
     _, text = run("docs/guides/policy-sample.yaml")
     assert text in (SAMPLE.parent / "policy-lint.md").read_text(encoding="utf-8")
 

@@ -7,8 +7,8 @@ from datetime import timedelta
 
 import pytest
 
+from analysis.core.layer import Layer
 from analysis.core.verdict import Outcome
-from analysis.diagnosis.root_cause import Layer
 from analysis.facts import Gap
 from analysis.routing.convergence import Change, History, Noticed, Sample, judge_followed, timeline
 

@@ -7,9 +7,9 @@ from dataclasses import dataclass, fields, replace
 
 import pytest
 
+from analysis.core.layer import Layer
 from analysis.core.plan import Encapsulation
 from analysis.core.verdict import Outcome
-from analysis.diagnosis.root_cause import Layer
 from analysis.facts import CloudRoute, Gap, Instance, Network, RouteTarget, SecurityRule
 from analysis.underlay.security_groups.flow_sets import ICMP, IPIP, TCP, UDP
 from tests.unit.analysis.underlay.cloud_world import ANYBODY, JUDGES, CloudWorld, aws, azure, verdicts, violated

@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from analysis.diagnosis.root_cause import Layer, Violation, root_cause
+from analysis.core.layer import Layer
+from analysis.diagnosis.root_cause import Violation, root_cause
 from lab.faults import CATALOGUES
 
 TURNED: dict[str, dict[str, list[str]]] = json.loads(Path(__file__).with_name("what_turned.json").read_text())

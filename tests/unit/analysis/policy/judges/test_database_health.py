@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
+from analysis.core.layer import Layer
 from analysis.core.verdict import Outcome
-from analysis.diagnosis.root_cause import Layer
 from analysis.facts import Gap
 from analysis.policy.judges.database_health import judge_formation, judge_readiness
 from tests.unit.analysis.formation.database_world import at, change, cockroachdb, workloads

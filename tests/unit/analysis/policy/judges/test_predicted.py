@@ -6,8 +6,8 @@ from ipaddress import IPv4Network
 
 import pytest
 
+from analysis.core.layer import Layer
 from analysis.core.verdict import Outcome
-from analysis.diagnosis.root_cause import Layer
 from analysis.facts import Admission, Gap, PolicyObject
 from analysis.policy.judges.admission import judge_admission
 from analysis.policy.judges.coverage import judge_present
