@@ -9,7 +9,7 @@ from itertools import chain
 from pathlib import Path
 
 PACKAGE = "probes.agent."
-FOLDER = Path(__file__).parent / "agent"
+FOLDER = Path(__file__).parents[1] / "agent"
 
 
 @cache
