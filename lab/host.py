@@ -12,14 +12,15 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
-from analysis.facts import COCKROACHDB, POSTGRESQL
-from lab.topology import KUBEADM
 from provision.errors import ProvisionError
+from provision.lab_options import (
+    COCKROACH_OPTION,
+    COCKROACH_VARIABLE,
+    COREDNS_OPTION,
+    COREDNS_VARIABLE,
+)
 
 USER_NAMESPACE_OPTION = "--user"
-COREDNS_VARIABLE, COREDNS_OPTION = "MESHPROOF_COREDNS", "--coredns"
-COCKROACH_VARIABLE, COCKROACH_OPTION = "COCKROACH", "--cockroach"
-IMAGES_VARIABLE = "MESHPROOF_IMAGES"
 
 _NO_COREDNS = f"name another, or none: without {COREDNS_VARIABLE}, and CoreDNS on the PATH, another server plays it"
 _NO_COCKROACH = (
@@ -197,19 +198,6 @@ def cockroach_program() -> Path | None:
         LabUnavailableError: the variable names no program.
     """
     return _program("CockroachDB", "cockroach", (COCKROACH_OPTION, COCKROACH_VARIABLE), _NO_COCKROACH)
-
-
-def database_engine(profile: str = "") -> str:
-    """Which database a lab runs here: COCKROACHDB where there is its program or image, else POSTGRESQL.
-
-    Raises:
-        LabUnavailableError: as `cockroach_program`.
-    """
-    if profile == KUBEADM:
-        from lab.kubeadm import images
-
-        return COCKROACHDB if images.cockroachdb(images.user_directory()) else POSTGRESQL
-    return COCKROACHDB if cockroach_program() else POSTGRESQL
 
 
 def _program(product: str, program: str, names: tuple[str, str], remedy: str) -> Path | None:

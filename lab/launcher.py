@@ -21,13 +21,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from analysis.core.plan import Cni
+from analysis.facts import COCKROACHDB, POSTGRESQL
 from lab import cgroups, seed
 from lab.agents_config import AgentsConfig, ClusterAccess
 from lab.container import STAY, ContainerConfig
 from lab.database import certificates as database_certificates
 from lab.host import (
-    COREDNS_VARIABLE,
     USER_NAMESPACE_OPTION,
+    cockroach_program,
     coredns_program,
     coredns_version,
     etcd_program,
@@ -40,12 +41,14 @@ from lab.kube.pki import ClusterPki, KubeContext, create_cluster_pki, write_kube
 from lab.kube.real.assets import KubeAssets
 from lab.kubeadm.settings import Settings, Until
 from lab.paths import INSIDE, LabFolder
-from lab.private_file import write_secret
 from lab.profiles import profile_of
 from lab.stages import Stage, milestones
-from lab.state import Lab, LabState, Process, write_state
+from lab.state import Lab, LabState, write_state
 from lab.topology import API_SERVER_PORT, LabRegion, LabTopology
 from provision.errors import ProvisionError
+from provision.files import write_secret
+from provision.lab_options import COREDNS_VARIABLE, KUBEADM
+from provision.process import Process
 
 if TYPE_CHECKING:
     from provision.provider import Progress
@@ -395,3 +398,16 @@ def _container_environment() -> dict[str, str]:
         "SSL_CERT_FILE": os.devnull,
         "SSL_CERT_DIR": os.devnull,
     }
+
+
+def database_engine(profile: str = "") -> str:
+    """Which database a lab runs here: COCKROACHDB where there is its program or image, else POSTGRESQL.
+
+    Raises:
+        LabUnavailableError: as `cockroach_program`.
+    """
+    if profile == KUBEADM:
+        from lab.kubeadm import images
+
+        return COCKROACHDB if images.cockroachdb(images.user_directory()) else POSTGRESQL
+    return COCKROACHDB if cockroach_program() else POSTGRESQL

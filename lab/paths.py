@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -74,12 +73,3 @@ class LabFolder:
     def pki(self) -> Path:
         """Certificates and keys, 0600."""
         return self.path / "pki"
-
-
-def labs_root() -> Path:
-    """The folder that holds a user's labs: $MESHPROOF_HOME, or the XDG state folder."""
-    home = os.environ.get("MESHPROOF_HOME")
-    if home:
-        return Path(home) / "labs"
-    state = os.environ.get("XDG_STATE_HOME") or str(Path.home() / ".local" / "state")
-    return Path(state) / "meshproof" / "labs"

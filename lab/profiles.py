@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Protocol, cast
 
 from analysis.core.fleet import Capability
-from lab.topology import AWS_CALICO, AZURE_CILIUM, KUBEADM, LabNode, LabRegion, LabTopology
+from lab.topology import LabNode, LabRegion, LabTopology
+from provision.lab_options import AWS_CALICO, AZURE_CILIUM, KUBEADM
 
 if TYPE_CHECKING:
     from lab.kube.objects import KubeObject

@@ -3,68 +3,31 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import json
 import os
 import select
 import shutil
 import signal
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+from filelock import FileLock
+
 from analysis.core.suggestions import did_you_mean
 from lab import cgroups
-from lab.paths import LabFolder, labs_root
+from lab.paths import LabFolder
 from lab.stages import Stage, milestones
 from provision.errors import ProvisionError
+from provision.files import labs_root
+from provision.process import Process
 
 STARTING = "starting"
 DEAD = "dead"
 """What a lab without a living process is: its folder is all that is left of it."""
 
 END_DEADLINE = timedelta(seconds=30)
-
-
-@dataclass(frozen=True)
-class Process:
-    """A process that cannot be mistaken for a later one with the same number.
-
-    Attributes:
-        pid: its number on the host.
-        birth: the machine's boot and the clock tick that the process was started in.
-    """
-
-    pid: int
-    birth: str
-
-    @classmethod
-    def of(cls, pid: int) -> Process:
-        """The process that has this number now.
-
-        Raises:
-            ProcessLookupError: there is none.
-        """
-        return cls(pid, _birth(pid))
-
-    @property
-    def alive(self) -> bool:
-        """Whether it still runs; a zombie does not."""
-        try:
-            return _birth(self.pid) == self.birth
-        except ProcessLookupError:
-            return False
-
-    @property
-    def children(self) -> tuple[Process, ...]:
-        """The processes it started, as far as they still run."""
-        if not self.alive:
-            return ()
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-            text = Path(f"/proc/{self.pid}/task/{self.pid}/children").read_text()
-            return tuple(Process.of(int(pid)) for pid in text.split())
-        return ()
 
 
 @dataclass(frozen=True)
@@ -119,7 +82,7 @@ class Lab:
             ProvisionError: the lab does not run.
         """
         # A lab that is only claimed has its launcher for a process, whose children are none of ours.
-        children = self.state.process.children if self.state.api else ()
+        children = children_of(self.state.process) if self.state.api else ()
         if not children:
             raise ProvisionError(
                 "this lab does not run",
@@ -129,6 +92,15 @@ class Lab:
                 f"what it said last is in {self.folder.logs}",
             )
         return children[0]
+
+
+def children_of(process: Process) -> tuple[Process, ...]:
+    """Its running children. psutil would read the whole process table, on every entry into a lab."""
+    if process.alive:
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            text = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text()
+            return tuple(Process.of(int(pid)) for pid in text.split())
+    return ()
 
 
 def write_state(folder: LabFolder, state: LabState) -> None:
@@ -181,7 +153,7 @@ def claim(name: str) -> LabFolder:
     root = labs_root()
     root.mkdir(mode=0o700, parents=True, exist_ok=True)
     folder = LabFolder(root / name)
-    with _locked(root / ".lock"):
+    with FileLock(root / ".lock"):
         lab = read_lab(folder)
         if lab and lab.state.process.alive:
             raise ProvisionError(
@@ -220,7 +192,7 @@ def end(lab: Lab) -> None:
     outer = lab.state.process
     # Process 1 of a PID namespace is not gone before everything in its namespace is. The outer process waits for it:
     # killed first, it would leave that to the host's init.
-    inner = outer.children if lab.state.api else ()
+    inner = children_of(outer) if lab.state.api else ()
     doomed = [process for process in (*inner, outer) if process.pid != os.getpid()]
     if not all(list(map(_kill, doomed))):
         raise ProvisionError(
@@ -262,25 +234,3 @@ def _kill(process: Process) -> bool:
         return True
     finally:
         os.close(descriptor)
-
-
-@contextlib.contextmanager
-def _locked(file: Path) -> Iterator[None]:
-    descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX)
-        yield
-    finally:
-        os.close(descriptor)
-
-
-def _birth(pid: int) -> str:
-    try:
-        stat = Path(f"/proc/{pid}/stat").read_text()
-    except (FileNotFoundError, ProcessLookupError):
-        raise ProcessLookupError(pid) from None
-    # The name, field 2, stands in parentheses and may hold spaces; state is field 3, the start time field 22.
-    fields = stat[stat.rindex(")") + 2 :].split()
-    if fields[0] in "ZX":
-        raise ProcessLookupError(pid)
-    return f"{Path('/proc/sys/kernel/random/boot_id').read_text().strip()}/{fields[19]}"

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import date, timedelta
-from enum import Enum
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from itertools import combinations
 from typing import Any, Protocol
@@ -18,6 +17,7 @@ from typing import Any, Protocol
 from analysis.core.plan import (
     CLIENT,
     DATABASE,
+    REFLECTOR_LABEL,
     AllowedFlow,
     Budgets,
     Cni,
@@ -33,10 +33,8 @@ from analysis.core.plan import (
 )
 from analysis.facts import COCKROACHDB, POSTGRESQL
 from analysis.formation.members import WORKLOADS_DATABASE
+from provision.lab_options import AWS_CALICO, AZURE_CILIUM, KUBEADM, DatabaseTimers, PolicyPeers, Timers
 
-AWS_CALICO = "aws-calico"
-AZURE_CILIUM = "azure-cilium"
-KUBEADM = "kubeadm"
 SIMULATED = (AWS_CALICO, AZURE_CILIUM)
 """The profiles whose Kubernetes is the lab's own. They need no privileges, and faults are planted in them."""
 
@@ -88,7 +86,6 @@ _NO_REDUNDANCY = Waiver(
 )
 """Accepts a single route reflector or clustermesh-apiserver. A cluster that has none is still violated."""
 
-REFLECTOR_LABEL = "route-reflector"
 INTERNET = "internet"
 EGRESS = EgressTarget(IPv4Address("198.51.100.10"), 80)
 OPERATOR = IPv4Address("198.51.100.20")
@@ -114,38 +111,6 @@ _DATABASE_CPU, _DATABASE_MEMORY, _DATABASE_STORAGE = 500, 1 << 30, 1 << 30
 
 DATABASE_REPLICAS = {COCKROACHDB: 3, POSTGRESQL: 1}
 """Pods in each region, by engine. The stand-in needs a vote in each region and no more."""
-
-
-class Timers(str, Enum):
-    """Which BGP timers the lab's nodes run with.
-
-    FAST: hold 3 s, graceful restart 5 s: a lost peer is noticed in under 3 s, and one that starts anew is waited for.
-    CALICO: as Calico renders them: hold 240 s (BIRD's default), graceful restart 120 s.
-    """
-
-    FAST = "fast"
-    CALICO = "calico"
-
-
-class DatabaseTimers(str, Enum):
-    """How soon the stand-in's primary is replaced when it is lost."""
-
-    FAST = "fast"
-    """Within about twice its lease of 8 s: nobody should wait for a lab."""
-
-    SLOW = "slow"
-    """The shortest lease that newer Patroni allows (20 s): for machines too busy to renew one in time."""
-
-
-class PolicyPeers(str, Enum):
-    """By what Calico's policy knows the pods of other clusters."""
-
-    FEDERATION = "federation"
-    """Each by its own labels, read from its cluster (Calico Enterprise, Calico Cloud)."""
-
-    NETWORK_SETS = "network-sets"
-    """All of a cluster's pod range by the labels of one set (open-source Calico): a stranger there passes for one of
-    the database's."""
 
 
 @dataclass(frozen=True)

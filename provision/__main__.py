@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Any
 
 from analysis.core.suggestions import did_you_mean
 from provision.errors import ProvisionError
-from provision.provider import DEFAULT_LAB_PROFILE, LAB, LAB_PROFILES, STAGES
+from provision.lab_options import DEFAULT_LAB_PROFILE, LAB_PROFILES
+from provision.provider import LAB, STAGES
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -134,11 +135,11 @@ def up(options: argparse.Namespace) -> int:
 
 def _lab_up(options: argparse.Namespace) -> int:
     from lab import state
-    from lab.host import COCKROACH_VARIABLE, COREDNS_VARIABLE, IMAGES_VARIABLE
     from lab.kube.real.assets import find_assets
     from lab.kubeadm.settings import Until
     from lab.launcher import await_stage, launch, let_live
     from lab.stages import Stage
+    from provision.lab_options import COCKROACH_VARIABLE, COREDNS_VARIABLE, IMAGES_VARIABLE
 
     began = time.monotonic()
     if options.cockroach is not None:
@@ -322,8 +323,9 @@ def shell(options: argparse.Namespace) -> int:
 
 
 def _topology(options: argparse.Namespace) -> LabTopology:
-    from lab.host import database_engine
-    from lab.topology import TOPOLOGIES, DatabaseTimers, PolicyPeers, Timers
+    from lab.launcher import database_engine
+    from lab.topology import TOPOLOGIES
+    from provision.lab_options import DatabaseTimers, PolicyPeers, Timers
 
     kind, colon, profile = options.environment.partition(":")
     profile = profile if colon else DEFAULT_LAB_PROFILE

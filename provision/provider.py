@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Protocol, cast
 
 from analysis.core.fleet import Capability, Fleet, OutageMode
 from analysis.core.suggestions import did_you_mean
-from lab.topology import AWS_CALICO, TOPOLOGIES
 from provision.errors import EnvironmentSpecError, ProvisionError
+from provision.lab_options import DEFAULT_LAB_PROFILE, LAB_PROFILES
 
 if TYPE_CHECKING:
     from analysis.facts import Networks
@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from provision.outages import Outages
 
 LAB = "lab"
-LAB_PROFILES = tuple(TOPOLOGIES)
-DEFAULT_LAB_PROFILE = AWS_CALICO
 STAGES = ("infrastructure", "bootstrap", "add-ons")
 """Of `provision.pipeline`, in order."""
 
@@ -140,8 +138,7 @@ def resolve_environment(spec: str) -> Environment:
         EnvironmentSpecError: it names neither a file nor a lab profile.
         EnvironmentFileError: the file is there and its content is wrong.
     """
-    from provision.environment.file import load_environment
-    from provision.environment.model import lab_environment  # here, because pydantic takes 0.1 s to import
+    from provision.environment.file import load_environment  # here, because pydantic takes 0.1 s to import
 
     kind, colon, profile = spec.partition(":")
     if kind == LAB:
@@ -152,7 +149,8 @@ def resolve_environment(spec: str) -> Environment:
                 where=f"--env {spec}",
                 expected=f"lab, or lab:PROFILE with one of {', '.join(LAB_PROFILES)}",
             )
-        return lab_environment(profile, name=f"{LAB}-{profile}")
+        provider = import_module(PROVIDERS[LAB].partition(":")[0])
+        return cast("Environment", provider.lab_environment(profile, name=f"{LAB}-{profile}"))
     path = Path(spec).expanduser()
     if not path.exists():
         known = (LAB, *(f"{LAB}:{name}" for name in LAB_PROFILES), *_yaml_neighbours(path))

@@ -147,7 +147,7 @@ class StepContext:
                         output.result(min(0.5, self.remaining(name)))
             finally:
                 if not output.done():
-                    with suppress(ProcessLookupError):
+                    with suppress(ProcessLookupError, PermissionError):  # macOS: EPERM if only zombies are left
                         os.killpg(process.pid, signal.SIGKILL)
                 stdout, stderr = output.result()
                 self.log(stdout if log_stdout else "")

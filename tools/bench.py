@@ -35,9 +35,10 @@ from rich.status import Status
 
 from analysis.policy.model import Engine
 from lab import state
-from lab.topology import AWS_CALICO, SIMULATED
+from lab.topology import SIMULATED
 from probes.runtime.errors import ProbeError
 from provision.errors import ProvisionError
+from provision.lab_options import AWS_CALICO
 
 RATE_PROBES = 4400
 """Probes of each agent when the rate is measured: so many that starting the agents hardly counts."""

@@ -111,7 +111,7 @@ class BenchLab:
         waiting, total_kb = [self.lab.state.process], 0
         while waiting:
             process = waiting.pop()
-            waiting += process.children
+            waiting += state.children_of(process)
             try:
                 rollup = Path(f"/proc/{process.pid}/smaps_rollup").read_text()
             except (FileNotFoundError, ProcessLookupError):

@@ -7,6 +7,9 @@ from datetime import date, timedelta
 from enum import Enum
 from ipaddress import IPv4Address, IPv4Network
 
+REFLECTOR_LABEL = "route-reflector"
+"""The node label that is "true" on route reflectors, unless the plan names another."""
+
 DATABASE = "database"
 """The role of the database's pods, in what policy is for."""
 

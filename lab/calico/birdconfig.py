@@ -14,7 +14,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 from lab.calico.resources import BgpPeer, CalicoCluster, CalicoNode, IpPool
 from lab.calico.selector import parse_selector
-from lab.topology import Timers
+from provision.lab_options import Timers
 
 TUNNEL_DEVICE = "vxlan.calico"
 _EXPORT = "calico_export_to_bgp_peers"

@@ -42,8 +42,9 @@ from lab.calico.resources import (
     read_pool,
 )
 from lab.kube.client import NODES, SECRETS, ApiClient, Reflector, synced
-from lab.private_file import write_secret
-from lab.topology import LabNode, LabTopology, Timers
+from lab.topology import LabNode, LabTopology
+from provision.files import write_secret
+from provision.lab_options import Timers
 
 log = logging.getLogger(__name__)
 

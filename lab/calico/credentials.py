@@ -19,7 +19,8 @@ from lab.calico.resources import GROUP
 from lab.kube.identities import TIGERA_FEDERATION
 from lab.kube.objects import KubeObject
 from lab.kube.pki import ClusterPki
-from lab.topology import API_SERVER_PORT, LabTopology, PolicyPeers
+from lab.topology import API_SERVER_PORT, LabTopology
+from provision.lab_options import PolicyPeers
 
 _PASSWORD_BYTES = 18
 

@@ -14,7 +14,8 @@ from lab.global_services import FarEndpoints
 from lab.kube.identities import CALICO_KUBE_CONTROLLERS, CALICO_NODE, CALICO_TYPHA, TIGERA_OPERATOR
 from lab.kube.kubelet.network import PodNetwork
 from lab.mesh import Clients
-from lab.topology import LabTopology, PolicyPeers
+from lab.topology import LabTopology
+from provision.lab_options import PolicyPeers
 
 IDENTITIES = (CALICO_NODE, CALICO_TYPHA, CALICO_KUBE_CONTROLLERS, TIGERA_OPERATOR)
 

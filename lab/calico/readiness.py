@@ -8,7 +8,8 @@ from lab.agents_config import host_tree
 from lab.calico import bird
 from lab.calico.control_plane import TYPHA_LOGS, remote_cluster_name, remote_name
 from lab.readiness import NotReadyError, main_table
-from lab.topology import LabNode, LabRegion, LabTopology, PolicyPeers
+from lab.topology import LabNode, LabRegion, LabTopology
+from provision.lab_options import PolicyPeers
 
 BIRD_SOCKET = "var/run/calico/bird.ctl"
 _PATIENCE = timedelta(seconds=0.5)

@@ -10,6 +10,7 @@ from string import ascii_lowercase
 from typing import Any
 from uuid import NAMESPACE_DNS, uuid5
 
+from analysis.core.plan import REFLECTOR_LABEL
 from lab.calico import control_plane
 from lab.calico.authentication import BGP_PASSWORD_KEY, BGP_SECRET
 from lab.calico.control_plane import OPERATOR_GROUP
@@ -27,7 +28,7 @@ from lab.calico.resources import (
 )
 from lab.kube.objects import KubeObject
 from lab.manifests import TOLERATE_ALL, Workload, custom_kind, daemon_set, host_path
-from lab.topology import REFLECTOR_LABEL, LabNode, LabRegion, LabTopology
+from lab.topology import LabNode, LabRegion, LabTopology
 
 CALICO_VERSION = "v3.24.5"
 CALICO_NODE_IMAGE = f"docker.io/calico/node:{CALICO_VERSION}"

@@ -26,8 +26,8 @@ from lab.cilium.names import (
 from lab.cilium.settings import FOLDER, EtcdSettings
 from lab.cilium.watch import NAMESPACE
 from lab.kube.objects import KubeObject
-from lab.kube.pki import LOOPBACK, Authority, KeyPair
 from lab.topology import MESH_DOMAIN
+from provision.pki import LOOPBACK, Authority, KeyPair
 
 
 @dataclass(frozen=True, slots=True)

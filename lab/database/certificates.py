@@ -17,8 +17,8 @@ from analysis.core.plan import DatabasePlan
 from analysis.facts import POSTGRESQL
 from analysis.formation.members import database_of
 from lab.kube.objects import KubeObject
-from lab.kube.pki import LOOPBACK, Authority, KeyPair
 from lab.topology import LabTopology
+from provision.pki import LOOPBACK, Authority, KeyPair, node_names, pod_wildcards
 
 SUPERUSER = "root"
 STORE = "database-store"
@@ -31,7 +31,6 @@ _NODE = "node"
 """The common name by which database nodes know each other."""
 
 _STORE_CLIENT = "cockroachdb"
-_CLUSTER_DOMAIN = "svc.cluster.local"
 _BOTH = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
 _CLIENT = (ExtendedKeyUsageOID.CLIENT_AUTH,)
 
@@ -62,18 +61,6 @@ def database_access(folder: Path) -> DatabaseAccess:
     )
 
 
-def node_names(plan: DatabasePlan, region: str) -> tuple[str, ...]:
-    """The DNS names of a region's node certificate; with 127.0.0.1 they are the eight that guides give it."""
-    namespace = plan.namespace(region)
-    return (
-        "localhost",
-        plan.public_service,
-        f"{plan.public_service}.{namespace}",
-        f"{plan.public_service}.{namespace}.{_CLUSTER_DOMAIN}",
-        *_pods_of(plan.service, namespace),
-    )
-
-
 def _database(home: Path, topology: LabTopology, plan: DatabasePlan) -> dict[str, list[KubeObject]]:
     authority = _authority("meshproof-lab-database", home)
     # Off the clusters, as guides have it ("my-safe-directory"): faults sign certificates with it.
@@ -99,7 +86,7 @@ def _store(home: Path, topology: LabTopology, plan: DatabasePlan) -> dict[str, l
     secrets = {}
     for region in topology.regions:
         namespace = plan.namespace(region.name)
-        names = ("localhost", STORE, *_pods_of(STORE, namespace))
+        names = ("localhost", STORE, *pod_wildcards(STORE, namespace))
         node = authority.issue(
             STORE, usages=_BOTH, names=names, addresses=[LOOPBACK], folder=_folder(home / region.name)
         )
@@ -108,10 +95,6 @@ def _store(home: Path, topology: LabTopology, plan: DatabasePlan) -> dict[str, l
             _secret(namespace, STORE_CLIENT_SECRET, authority, "client", client),
         ]
     return secrets
-
-
-def _pods_of(service: str, namespace: str) -> tuple[str, ...]:
-    return tuple(f"*.{service}{rest}" for rest in ("", f".{namespace}", f".{namespace}.{_CLUSTER_DOMAIN}"))
 
 
 def _authority(name: str, home: Path) -> Authority:

@@ -7,7 +7,7 @@ from typing import Any
 
 from analysis.core.plan import DatabasePlan
 from lab.database.certificates import SUPERUSER
-from lab.topology import DatabaseTimers
+from provision.lab_options import DatabaseTimers
 
 _TIMERS = {
     DatabaseTimers.FAST: {"ttl": 8, "loop_wait": 1, "retry_timeout": 3},

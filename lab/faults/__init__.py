@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from lab.faults.model import Fault
-from lab.topology import AWS_CALICO, AZURE_CILIUM
+from provision.lab_options import AWS_CALICO, AZURE_CILIUM
 
 
 def aws_calico() -> tuple[Fault, ...]:

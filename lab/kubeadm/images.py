@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Any
 
 from lab.database import cockroach, standin
-from lab.host import IMAGES_VARIABLE
 from lab.kubeadm.rootfs import COREDNS, KUBERNETES, POSTGRESQL
 from provision.errors import ProvisionError
+from provision.lab_options import IMAGES_VARIABLE
 
 PAUSE = "lab.test/pause:3.10.1"
 STAND_IN = standin.Images(

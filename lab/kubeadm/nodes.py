@@ -16,10 +16,10 @@ from lab.kube.identities import ADMIN, VERIFIER
 from lab.kubeadm import images, workloads
 from lab.kubeadm.settings import Settings
 from lab.paths import LabFolder
-from lab.private_file import write_secret
 from lab.resolver import RESOLV_CONF
 from lab.topology import LabNode, LabTopology
 from provision.bootstrap.spec import Host
+from provision.files import write_secret
 
 USER = "ubuntu"
 """As on a cloud image, so that the bootstrap stage goes through sudo."""

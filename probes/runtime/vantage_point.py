@@ -6,19 +6,23 @@ itself. What is asked of pods over exec can be asked of an outpost too: the agen
 
 from __future__ import annotations
 
+import errno
 import os
 import shlex
 import signal
+import socket
 import subprocess
-import sys
+from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import PurePath
 
 from analysis.core.fleet import Fleet, Outpost, Stand
+from analysis.facts import ProbeOutcome
 from probes.cluster import Answer, Completed, run_to_completion
-from probes.runtime.agent_client import COMMAND, AgentRun, Operation, run_agent
+from probes.runtime.agent_client import AgentRun, Operation, run_agent
 from probes.runtime.errors import DeadlineExceeded, ExecFailed
 
 SSH = "ssh"
@@ -79,7 +83,7 @@ def _run(outpost: Outpost, argv: list[str], *, stdin: bytes, within: timedelta) 
         raise DeadlineExceeded(f"{outpost.name}: no end within {within.total_seconds():g} s") from error
     finally:
         if process.returncode is None:
-            with suppress(ProcessLookupError):
+            with suppress(ProcessLookupError, PermissionError):  # macOS: EPERM if only zombies are left
                 os.killpg(process.pid, signal.SIGKILL)
             process.communicate()
     if process.returncode == SSH_FAILED and uses_ssh(outpost):
@@ -99,6 +103,28 @@ def run_agent_at(outpost: Outpost, operations: list[Operation], *, within: timed
         DeadlineExceeded: no result in time.
     """
     return run_agent(_OneOutpost(outpost), "", outpost.name, operations, within=within)
+
+
+def connect_from_runner(targets: Iterable[tuple[str, int]], timeout: float) -> list[tuple[ProbeOutcome, str]]:
+    """Open a TCP connection to each (IPv4 address, port); return (outcome, detail) for each. The timeout is in seconds.
+
+    The agent needs Linux, so it is not used on the runner. Unlike the agent, this cannot tell who sent an ICMP error.
+    """
+
+    def connect(target: tuple[str, int]) -> tuple[ProbeOutcome, str]:
+        try:
+            socket.create_connection(target, timeout).close()
+        except TimeoutError:
+            return ProbeOutcome.DROPPED, f"no answer within {timeout:g} s"
+        except (ConnectionRefusedError, ConnectionResetError) as error:
+            return ProbeOutcome.REFUSED, error.strerror or ""
+        except OSError as error:
+            rejected = error.errno in (errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EACCES, errno.EPERM)
+            return ProbeOutcome.PROHIBITED if rejected else ProbeOutcome.INCONCLUSIVE, error.strerror or ""
+        return ProbeOutcome.OPEN, ""
+
+    with ThreadPoolExecutor(max_workers=64, thread_name_prefix="connect") as pool:
+        return list(pool.map(connect, targets))
 
 
 def command_line(outpost: Outpost, argv: list[str]) -> list[str]:
@@ -139,10 +165,8 @@ class _OneOutpost:
         container: str | None = None,
         answer: Answer | None = None,
     ) -> Completed:
-        """Run it there. The runner's own Python is known by its path, so it need not be on the PATH.
+        """Run it there.
 
         Nobody listens while it runs, so `answer` is never asked: an agent that wants to know the time is told none.
         """
-        if command == COMMAND and not self.outpost.command:
-            command = [sys.executable, *COMMAND[1:]]
         return run(self.outpost, command, stdin=stdin, within=within)

@@ -10,9 +10,9 @@ from pathlib import Path
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from analysis.core.plan import Cni, DatabasePlan, Plan
-from lab.database.certificates import node_names
-from lab.kube.pki import LOOPBACK, Authority, write_secret
 from provision.errors import ProvisionError
+from provision.files import write_secret
+from provision.pki import LOOPBACK, Authority, node_names
 
 BGP_PASSWORD = Path(Cni.CALICO_BGP.value, "password")
 CILIUM_CA = Path(Cni.CILIUM_CLUSTERMESH.value, "ca.pem")

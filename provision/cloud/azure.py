@@ -7,6 +7,7 @@ import os
 import signal
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
@@ -98,6 +99,7 @@ def _run(command: list[str]) -> tuple[int, str, str]:
         try:
             answer, complaint = process.communicate(timeout=PATIENCE.total_seconds())
         except BaseException:
-            os.killpg(process.pid, signal.SIGKILL)
+            with suppress(ProcessLookupError, PermissionError):  # macOS: EPERM if only zombies are left
+                os.killpg(process.pid, signal.SIGKILL)
             raise
     return process.returncode, answer, complaint.strip()

@@ -9,12 +9,13 @@ from __future__ import annotations
 
 from dataclasses import asdict
 from pathlib import Path
-from typing import Annotated, Any, Self
+from typing import Annotated, Self
 
 import yaml
 from pydantic import Field, StrictBool
 
 from analysis.core.plan import (
+    REFLECTOR_LABEL,
     Budgets,
     Cni,
     EgressTarget,
@@ -26,8 +27,6 @@ from analysis.core.plan import (
     Waiver,
 )
 from kube.config import default_kubeconfig
-from lab.host import database_engine
-from lab.topology import REFLECTOR_LABEL, TOPOLOGIES, Timers
 from provision.environment.sections.access import DnsSettings, Egress, Outside, Probes, Ssh
 from provision.environment.sections.addons import AddonSettings
 from provision.environment.sections.budgets import BudgetSettings
@@ -44,7 +43,6 @@ from provision.environment.sections.provider import (
 from provision.environment.sections.regions import CniSettings, Region, RouteReflectors, Underlay
 from provision.environment.sections.section import Section
 from provision.environment.values import DnsLabel, FilePath, Whole, Word, at_least
-from provision.errors import EnvironmentSpecError
 
 DEFAULT_BLOCK_SIZE = {Cni.CALICO_BGP: 26, Cni.CILIUM_CLUSTERMESH: 24, Cni.NATIVE: 24}
 DEFAULT_ENCAPSULATION = {
@@ -255,35 +253,3 @@ class Environment(Section):
         """The text of an environment file that says the same, and nothing that goes without saying."""
         data = self.model_dump(mode="json", by_alias=True, exclude_defaults=True)
         return yaml.safe_dump(data, sort_keys=False, default_flow_style=None, width=120)
-
-
-def lab_environment(
-    profile: str,
-    *,
-    name: str = "lab",
-    regions: int = 3,
-    nodes: int | None = None,
-    pods: int = 1,
-    timers: Timers = Timers.FAST,
-) -> Environment:
-    """The environment of a lab that is yet to be brought up.
-
-    Args:
-        profile: "aws-calico" or "azure-cilium".
-        name: the environment's name.
-        regions: how many regions.
-        nodes: nodes in each region, control plane included; None for as many as the published environment has.
-        pods: sample workload pods on each node.
-        timers: BGP timers.
-
-    Raises:
-        EnvironmentSpecError: a number is out of range.
-    """
-    try:
-        size: dict[str, Any] = {"nodes": nodes} if nodes is not None else {}
-        topology = TOPOLOGIES[profile](
-            name, regions=regions, pods=pods, timers=timers, engine=database_engine(profile), **size
-        )
-    except ValueError as error:
-        raise EnvironmentSpecError(str(error), where=f"lab:{profile}") from None
-    return Environment.from_plan(topology.plan, provider=LabSettings(kind="lab", pods=pods, timers=timers))

@@ -23,7 +23,7 @@ from pydantic import (
 )
 from pydantic_core import PydanticCustomError, core_schema
 
-from lab.topology import REFLECTOR_LABEL
+from analysis.core.plan import REFLECTOR_LABEL
 
 _DURATION_UNITS = {"ms": "milliseconds", "s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
 _DURATION = re.compile(r"^(\d+(\.\d+)?(ms|s|m|h|d))+$")

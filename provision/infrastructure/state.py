@@ -13,11 +13,10 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from filelock import FileLock, Timeout
 
-from lab.paths import labs_root
-from lab.private_file import write_secret
 from provision.bootstrap.spec import Host
 from provision.bootstrap.ssh import Remote
 from provision.errors import ProvisionError
+from provision.files import state_home, write_secret
 from provision.infrastructure import ENVIRONMENT_TAG, EXPIRES_TAG, OUTAGES_TAG, RUN_TAG
 
 
@@ -70,7 +69,7 @@ class StateDirectory:
     """`environments/NAME` in $MESHPROOF_HOME or the XDG state directory, private to the user."""
 
     def __init__(self, environment: str) -> None:
-        self.path = labs_root().absolute().parent / "environments" / environment
+        self.path = state_home().absolute() / "environments" / environment
         self.logs = self.path / "logs"
         self.identity_file = self.path / "id_ed25519"
         self._run = self.path / "run.json"

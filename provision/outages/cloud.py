@@ -9,8 +9,8 @@ from typing import TypeVar
 
 from analysis.core.fleet import ClusterHandle
 from analysis.core.plan import Plan
-from lab.paths import labs_root
 from provision.errors import ProvisionError
+from provision.files import state_home
 from provision.infrastructure import OUTAGES_TAG
 from provision.outages import OutageError
 from provision.outages.api import connected
@@ -26,7 +26,7 @@ TIMEOUT = 600
 
 def run_steps(name: str, actions: dict[str, Callable[[StepContext], T]]) -> list[T]:
     """Run one step for each key, concurrently. Raises `OutageError`."""
-    runner = StepRunner(labs_root().parent / "logs", NoProgress())
+    runner = StepRunner(state_home() / "logs", NoProgress())
     try:
         return runner.run(Step(name, scope, action, TIMEOUT) for scope, action in actions.items())
     except ProvisionError as error:

@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import Any
 
 from analysis.core.fleet import Fleet
-from lab.paths import labs_root
-from lab.state import Process, all_labs
+from provision.files import labs_root, state_home
 from provision.outages import OutageError, OutageOrder, recovery
 from provision.outages.recovery import Remedy
+from provision.process import Process
 
 LAB_JOURNAL = "outage.json"
 """The journal's name in a lab's folder."""
@@ -205,9 +205,9 @@ def run_journals(fleet: Fleet) -> list[Journal]:
 
 def run_journals_of(environment: str) -> list[Journal]:
     """As `run_journals`, for the environments of that name."""
-    labs = [(lab.folder.path / LAB_JOURNAL).with_suffix(RUNS) for lab in all_labs() if lab.state.name == environment]
+    own = [(folder / LAB_JOURNAL).with_suffix(RUNS) for folder in _state_directories() if folder.name == environment]
     others = [path for path in _root().glob(f"*{RUNS}") if path.stem.rpartition("-")[0] == _readable(environment)]
-    return _journals_in(*labs, *others)
+    return _journals_in(*own, *others)
 
 
 def _journals_in(*folders: Path) -> list[Journal]:
@@ -221,18 +221,21 @@ def journals_of(environment: str) -> tuple[Journal, ...]:
 
 def journals() -> Iterator[tuple[str, Journal]]:
     """Every journal of this user that holds something, and its environment's name: of labs, then of others."""
-    for lab in all_labs():
-        if (path := lab.folder.path / LAB_JOURNAL).exists():
-            yield lab.state.name, Journal(path)
-    for path in sorted(labs_root().parent.glob(f"environments/*/{LAB_JOURNAL}")):
-        yield path.parent.name, Journal(path)
+    for folder in _state_directories():
+        if (path := folder / LAB_JOURNAL).exists():
+            yield folder.name, Journal(path)
     root = _root()
     for path in sorted(root.glob("*.json")) if root.is_dir() else ():
         yield path.stem.rpartition("-")[0], Journal(path)
 
 
+def _state_directories() -> list[Path]:
+    """Those of named labs, then of provisioned environments. Each has the name of its environment."""
+    return [*sorted(labs_root().glob("*/")), *sorted(state_home().glob("environments/*/"))]
+
+
 def _root() -> Path:
-    return labs_root().parent / "outages"
+    return state_home() / "outages"
 
 
 def _readable(environment: str) -> str:

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from analysis.core.fleet import Capability, ClusterHandle, Fleet, OutageMode
 from analysis.core.plan import Cni
@@ -22,17 +22,19 @@ from lab.entry import ROUTER, Entry
 from lab.entry import environment as host_environment
 from lab.host import etcd_program, version_in_words
 from lab.kube.real.assets import find_assets
-from lab.launcher import await_stage, ends_with_this_process, launch, let_live
+from lab.launcher import await_stage, database_engine, ends_with_this_process, launch, let_live
 from lab.paths import LabFolder
 from lab.profiles import PROFILES, Profile
 from lab.stages import Stage
-from lab.topology import TOPOLOGIES, LabTopology, PolicyPeers
-from provision.errors import ProvisionError
+from lab.topology import TOPOLOGIES, LabTopology
+from provision.environment.file import load_environment
+from provision.environment.model import Environment
+from provision.environment.sections.provider import LabSettings
+from provision.errors import EnvironmentSpecError, ProvisionError
+from provision.lab_options import PolicyPeers, Timers
 from provision.provider import NoProgress
 
 if TYPE_CHECKING:
-    from provision.environment.model import Environment
-    from provision.environment.sections.provider import LabSettings
     from provision.outages import Outages
     from provision.provider import Progress
 
@@ -103,8 +105,6 @@ class LabProvider:
         Raises:
             ProvisionError: a lab of that name is there already, or the lab does not come up.
         """
-        from provision.environment.file import load_environment
-
         settings = _settings(environment)
         if settings.name:
             return environment
@@ -319,3 +319,35 @@ class _Versions(dict[str, str]):
 
     def __missing__(self, tool: str) -> str:
         return version_in_words(etcd_program() if tool == "etcd" else tool)
+
+
+def lab_environment(
+    profile: str,
+    *,
+    name: str = "lab",
+    regions: int = 3,
+    nodes: int | None = None,
+    pods: int = 1,
+    timers: Timers = Timers.FAST,
+) -> Environment:
+    """The environment of a lab that is yet to be brought up.
+
+    Args:
+        profile: "aws-calico" or "azure-cilium".
+        name: the environment's name.
+        regions: how many regions.
+        nodes: nodes in each region, control plane included; None for as many as the published environment has.
+        pods: sample workload pods on each node.
+        timers: BGP timers.
+
+    Raises:
+        EnvironmentSpecError: a number is out of range.
+    """
+    try:
+        size: dict[str, Any] = {"nodes": nodes} if nodes is not None else {}
+        topology = TOPOLOGIES[profile](
+            name, regions=regions, pods=pods, timers=timers, engine=database_engine(profile), **size
+        )
+    except ValueError as error:
+        raise EnvironmentSpecError(str(error), where=f"lab:{profile}") from None
+    return Environment.from_plan(topology.plan, provider=LabSettings(kind="lab", pods=pods, timers=timers))

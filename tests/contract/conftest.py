@@ -20,8 +20,10 @@ import urllib3
 from kubernetes import client, config, watch
 
 from lab.kube.identities import ADMIN, NODE_AGENT
-from lab.kube.pki import KubeContext, create_cluster_pki, write_kubeconfig, write_secret
-from lab.kube.real.assets import API_SERVER, OPTION, KubeAssets, find_assets
+from lab.kube.pki import KubeContext, create_cluster_pki, write_kubeconfig
+from lab.kube.real.assets import API_SERVER, KubeAssets, find_assets
+from provision.files import write_secret
+from provision.lab_options import KUBE_ASSETS_OPTION
 
 PROJECT = Path(__file__).parents[2]
 OURS = "lab"
@@ -41,7 +43,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "cluster" in metafunc.fixturenames:
         option = metafunc.config.getoption
         context = option("--contract-context", default=None)
-        real = [] if context else [API_SERVER] * (find_assets(option(OPTION, default=None)) is not None)
+        real = [] if context else [API_SERVER] * (find_assets(option(KUBE_ASSETS_OPTION, default=None)) is not None)
         metafunc.parametrize("cluster", [context or OURS, *real], indirect=True, scope="session")
 
 
@@ -78,7 +80,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
         return
     folder = tmp_path_factory.mktemp("cluster")
     ours = request.param == OURS
-    with _started(folder, None if ours else find_assets(option(OPTION, default=None))) as kubeconfig:
+    with _started(folder, None if ours else find_assets(option(KUBE_ASSETS_OPTION, default=None))) as kubeconfig:
         yield Cluster(kubeconfig, REGION, image, ours=ours)
 
 

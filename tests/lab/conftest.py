@@ -19,10 +19,11 @@ from tenacity import Retrying, retry_if_result, stop_after_delay, wait_fixed
 from analysis.facts import COCKROACHDB
 from lab import state
 from lab.host import LabUnavailableError, isolation, search_path
-from lab.kube.real.assets import API_SERVER, OPTION, find_assets
+from lab.kube.real.assets import API_SERVER, find_assets
 from lab.launcher import await_stage, launch
 from lab.stages import Stage
 from lab.topology import aws_calico, azure_cilium
+from provision.lab_options import KUBE_ASSETS_OPTION
 from provision.provider import NoProgress
 
 PROJECT = Path(__file__).parents[2]
@@ -36,7 +37,7 @@ mount_private_trees()
 
 def pytest_generate_tests(metafunc):
     if "lab" in metafunc.fixturenames:
-        given = find_assets(metafunc.config.getoption(OPTION)) is not None
+        given = find_assets(metafunc.config.getoption(KUBE_ASSETS_OPTION)) is not None
         metafunc.parametrize("lab", ["own", API_SERVER] if given else ["own"], indirect=True, scope="session")
 
 
@@ -96,7 +97,7 @@ def home(tmp_path_factory):
 def lab(home, request):
     """A small lab with a name, ready, with three database members in each region; it ends with this process."""
     topology = aws_calico(f"shared-{os.getpid()}", regions=2, nodes=2, engine=COCKROACHDB)
-    assets = find_assets(request.config.getoption(OPTION)) if request.param == API_SERVER else None
+    assets = find_assets(request.config.getoption(KUBE_ASSETS_OPTION)) if request.param == API_SERVER else None
     lab = launch(topology, state.claim(topology.name), progress=NoProgress(), kube_assets=assets)
     try:
         await_stage(lab, Stage.READY, progress=NoProgress())

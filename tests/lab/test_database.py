@@ -25,6 +25,7 @@ from lab.launcher import await_stage, launch
 from lab.stages import Stage
 from lab.topology import aws_calico
 from provision.errors import ProvisionError
+from provision.process import Process
 from provision.provider import NoProgress
 
 MEMBER = "cockroachdb-0"
@@ -173,8 +174,8 @@ def members(home):
         state.remove(lab)
 
 
-def below(process: state.Process) -> list[state.Process]:
-    return [process, *(each for child in process.children for each in below(child))]
+def below(process: Process) -> list[Process]:
+    return [process, *(each for child in state.children_of(process) for each in below(child))]
 
 
 @until

@@ -15,9 +15,9 @@ from lab.paths import LabFolder
 from lab.stages import Stage
 from lab.topology import aws_calico
 from provision.environment.file import load_environment
-from provision.environment.model import lab_environment
 from provision.errors import ProvisionError
 from provision.provider import NoProgress, provider_for
+from provision.providers.lab import lab_environment
 
 DELETE_FIRST_RULE = (
     "nft delete rule bridge vpc mesh-nodes handle "

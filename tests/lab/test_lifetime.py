@@ -16,6 +16,7 @@ from lab.launcher import await_stage, launch
 from lab.paths import LabFolder
 from lab.stages import Stage
 from lab.topology import aws_calico
+from provision.process import Process
 from provision.provider import NoProgress
 
 LAUNCH_AND_WAIT = """
@@ -65,7 +66,7 @@ def all_processes(lab):
     processes = [outer]
     for pid in descendants(outer.pid):
         with suppress(ProcessLookupError):  # some end by themselves
-            processes.append(state.Process.of(pid))
+            processes.append(Process.of(pid))
     assert len(processes) > 3
     return processes
 

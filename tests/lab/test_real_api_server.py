@@ -9,11 +9,12 @@ from kubernetes import client, config
 
 from lab import state
 from lab.entry import Entry, environment
-from lab.kube.real.assets import OPTION, VARIABLE, find_assets
+from lab.kube.real.assets import find_assets
 from lab.launcher import await_stage, launch
 from lab.profiles import profile_of
 from lab.stages import Stage, milestones
 from lab.topology import aws_calico
+from provision.lab_options import KUBE_ASSETS_OPTION, KUBE_ASSETS_VARIABLE
 from provision.provider import NoProgress
 from provision.providers.lab import stand_ins
 
@@ -22,9 +23,9 @@ PROFILE = profile_of(aws_calico("any"))
 
 @pytest.fixture(scope="module")
 def assets(request):
-    found = find_assets(request.config.getoption(OPTION))
+    found = find_assets(request.config.getoption(KUBE_ASSETS_OPTION))
     if found is None:
-        pytest.skip(f"needs kube-apiserver and etcd: {VARIABLE} or {OPTION} names them")
+        pytest.skip(f"needs kube-apiserver and etcd: {KUBE_ASSETS_VARIABLE} or {KUBE_ASSETS_OPTION} names them")
     return found
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from tenacity import retry, retry_if_result, stop_after_delay, wait_fixed
 
-from provision.environment.model import lab_environment
+from provision.providers.lab import lab_environment
 
 PROJECT = Path(__file__).parents[2]
 

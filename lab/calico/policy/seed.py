@@ -12,7 +12,8 @@ from analysis.formation.members import database_of
 from lab.calico.policy.objects import DEFAULT_TIER, standing_tiers
 from lab.calico.resources import cluster_object
 from lab.kube.objects import KubeObject
-from lab.topology import STORE, LabRegion, LabTopology, PolicyPeers
+from lab.topology import STORE, LabRegion, LabTopology
+from provision.lab_options import PolicyPeers
 
 NAME = "crdb-geography-isolation"
 _ORDER = 100

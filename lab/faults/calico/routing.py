@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from analysis.core.layer import Layer
+from analysis.core.plan import REFLECTOR_LABEL
 from lab.calico.birdconfig import TUNNEL_DEVICE
 from lab.calico.resources import REFLECTOR_ANNOTATION
 from lab.faults.calico.bird import (
@@ -31,7 +32,7 @@ from lab.faults.steps import (
     when_cordoned,
 )
 from lab.images import BIRD_CONFIG
-from lab.topology import REFLECTOR_LABEL, VXLAN_VNI, LabNode
+from lab.topology import VXLAN_VNI, LabNode
 
 _BGP = f"{CALICO}/bgpconfigurations/default"
 _FELIX = f"{CALICO}/felixconfigurations/default"

@@ -8,16 +8,16 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from provision.errors import ProvisionError
+from provision.lab_options import KUBE_ASSETS_OPTION, KUBE_ASSETS_VARIABLE
 
-VARIABLE = "KUBEBUILDER_ASSETS"
-OPTION = "--kube-assets"
 API_SERVER = "kube-apiserver"
 ETCD = "etcd"
 OLDEST_MINOR = 36
 """The first in which a node can say that it takes WebSockets: before it, streams came to kubelets as SPDY."""
 
 _TIMEOUT_S = 30.0
-_REMEDY = f"unset {VARIABLE}: the lab then runs on its own API server; lab:kubeadm installs real Kubernetes by itself"
+_REMEDY = f"unset {KUBE_ASSETS_VARIABLE}: the lab then runs on its own API server; "
+"lab:kubeadm installs real Kubernetes by itself"
 
 
 @dataclass(frozen=True)
@@ -46,10 +46,10 @@ def find_assets(option: str | None = None) -> KubeAssets | None:
     Raises:
         ProvisionError: a folder is named and the programs are not in it, do not run, or are too old.
     """
-    named = option or os.environ.get(VARIABLE, "")
+    named = option or os.environ.get(KUBE_ASSETS_VARIABLE, "")
     if not named:
         return None
-    where = f"{OPTION if option else VARIABLE} {named}"
+    where = f"{KUBE_ASSETS_OPTION if option else KUBE_ASSETS_VARIABLE} {named}"
     folder = Path(named).expanduser().resolve()
     missing = [name for name in (API_SERVER, ETCD) if not os.access(folder / name, os.X_OK)]
     if missing:

@@ -12,8 +12,8 @@ from pathlib import Path
 
 from lab.kube.apiserver.config import ClusterConfig
 from lab.kube.apiserver.endpoints import LOOPBACK
-from lab.kube.pki import write_secret
 from lab.kube.real.assets import API_SERVER, ETCD
+from provision.files import write_secret
 
 ISSUER = "https://kubernetes.default.svc.cluster.local"
 

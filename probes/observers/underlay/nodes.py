@@ -44,7 +44,7 @@ from probes.runtime.clocks import read_rounds
 from probes.runtime.deploy import ProbePod, ProbeSet
 from probes.runtime.errors import ExecFailed, ProbeError
 from probes.runtime.mesh import Mesh
-from probes.runtime.vantage_point import outposts, run, run_agent_at, uses_ssh
+from probes.runtime.vantage_point import connect_from_runner, outposts, run, run_agent_at, uses_ssh
 
 HOPS = 8
 """More than any path between two regions of a cloud shows."""
@@ -342,31 +342,23 @@ def _look_from_outside(mesh: Mesh, inventory: Inventory, doors: Doors) -> Outsid
 
 
 def _knock_from(post: Outpost, wanted: Sequence[tuple[Instance, Door, int]]) -> list[OutsideKnock]:
-    batch: dict[str, Any] = {
-        "kind": "knock",
-        "targets": [[str(instance.public_address), port, ""] for instance, _door, port in wanted],
-        "timeout": CLOSED_TIMEOUT_S if post.stand is Stand.INTERNET else KNOCK_TIMEOUT_S,
-    }
+    results = _connect(post, [(str(node.public_address), port) for node, _, port in wanted])
+    return [
+        OutsideKnock(post.stand, node.region, node.node, str(node.public_address), door, ProbeProtocol.TCP, port, *seen)
+        for (node, door, port), seen in zip(wanted, results, strict=True)
+    ]
+
+
+def _connect(post: Outpost, targets: Sequence[tuple[str, int]]) -> list[tuple[ProbeOutcome, str]]:
+    timeout = CLOSED_TIMEOUT_S if post.stand is Stand.INTERNET else KNOCK_TIMEOUT_S
+    if not post.command:
+        return connect_from_runner(targets, timeout)
+    batch: dict[str, Any] = {"kind": "knock", "targets": [[*target, ""] for target in targets], "timeout": timeout}
     if post.address is not None:
         batch["source"] = str(post.address)
-    done = run_agent_at(post, [{"op": "probe", "batches": [batch]}], within=WITHIN)
-    answer = done.operations[0]
+    answer = run_agent_at(post, [{"op": "probe", "batches": [batch]}], within=WITHIN).operations[0]
     if "error" in answer:
         raise ProbeError(f"{post.name}: {answer['error']}")
     (seen,) = answer["batches"]
-    return [
-        OutsideKnock(
-            post.stand,
-            instance.region,
-            instance.node,
-            str(instance.public_address),
-            door,
-            ProbeProtocol.TCP,
-            port,
-            ProbeOutcome(outcome),
-            detail or "",
-        )
-        for (instance, door, port), outcome, detail in zip(
-            wanted, column(seen, "outcome"), column(seen, "detail"), strict=True
-        )
-    ]
+    results = zip(column(seen, "outcome"), column(seen, "detail"), strict=True)
+    return [(ProbeOutcome(outcome), detail or "") for outcome, detail in results]

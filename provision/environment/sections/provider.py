@@ -7,7 +7,6 @@ from typing import Annotated, Literal
 
 from pydantic import Field, StrictBool
 
-from lab.topology import DatabaseTimers, PolicyPeers, Timers
 from provision.bootstrap.spec import ClusterSpec, Distribution
 from provision.environment.sections.section import Section
 from provision.environment.values import (
@@ -23,6 +22,7 @@ from provision.environment.values import (
     Whole,
     Word,
 )
+from provision.lab_options import DatabaseTimers, PolicyPeers, Timers
 
 
 class AttachSettings(Section):

@@ -6,8 +6,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field, StrictBool
 
-from analysis.core.plan import Cni, Encapsulation, UnderlayPlan
-from lab.topology import REFLECTOR_LABEL
+from analysis.core.plan import REFLECTOR_LABEL, Cni, Encapsulation, UnderlayPlan
 from provision.environment.sections.section import Section
 from provision.environment.values import (
     Address,

@@ -6,7 +6,8 @@ import yaml
 from analysis.core.plan import DatabasePlan
 from analysis.facts import COCKROACHDB, POSTGRESQL
 from lab import database
-from lab.topology import DatabaseTimers, aws_calico, azure_cilium
+from lab.topology import aws_calico, azure_cilium
+from provision.lab_options import DatabaseTimers
 
 PAUSE = "pause"
 LAB = aws_calico("unit")

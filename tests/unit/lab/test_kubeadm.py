@@ -7,10 +7,11 @@ import pytest
 
 from analysis.facts import COCKROACHDB
 from lab import cgroups
-from lab.host import IMAGES_VARIABLE, database_engine
 from lab.kubeadm import images, workloads
+from lab.launcher import database_engine
 from lab.topology import kubeadm
 from provision.errors import ProvisionError
+from provision.lab_options import IMAGES_VARIABLE
 
 
 def test_cgroup_v1_groups_go_below_the_callers_own(tmp_path):

@@ -6,7 +6,8 @@ from itertools import combinations
 import pytest
 
 from analysis.core.plan import Cni
-from lab.topology import SIMULATED, TOPOLOGIES, Timers, azure_cilium, topology_from_spec, vtep_mac
+from lab.topology import SIMULATED, TOPOLOGIES, azure_cilium, topology_from_spec, vtep_mac
+from provision.lab_options import Timers
 
 
 def test_the_second_profile_has_the_published_figures():

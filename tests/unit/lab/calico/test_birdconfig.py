@@ -10,7 +10,7 @@ import pytest
 
 from lab.calico.birdconfig import render, sessions
 from lab.calico.resources import BgpConfiguration, BgpPeer, BlockAffinity
-from lab.topology import Timers
+from provision.lab_options import Timers
 
 
 @pytest.fixture

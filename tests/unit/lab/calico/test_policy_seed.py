@@ -8,7 +8,8 @@ from lab.calico.policy.objects import read_network_set, read_policy
 from lab.calico.policy.schemas import schema_of
 from lab.calico.policy.seed import isolation, objects
 from lab.kube.apiserver.schemas import check, prune
-from lab.topology import PolicyPeers, aws_calico, azure_cilium
+from lab.topology import aws_calico, azure_cilium
+from provision.lab_options import PolicyPeers
 
 LAB = aws_calico("lab")
 EAST, OHIO, _ = LAB.regions

@@ -1,19 +1,23 @@
 """Commands at the end of a prefix: how they are spelt, how they end, and the agent there."""
 
+import errno
 import os
 import shlex
+import socket
 import stat
 import sys
 import time
 from datetime import timedelta
 from ipaddress import IPv4Address
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from analysis.core.fleet import Outpost, Stand
+from analysis.facts import ProbeOutcome
 from probes.runtime.errors import AgentCrashed, DeadlineExceeded, ExecFailed
-from probes.runtime.vantage_point import command_line, run, run_agent_at
+from probes.runtime.vantage_point import command_line, connect_from_runner, run, run_agent_at
 
 WITHIN = timedelta(seconds=20)
 HERE = Outpost(Stand.OPERATOR, "the runner", ())
@@ -102,3 +106,16 @@ def test_the_instrument_is_tried_again_and_that_is_counted(tmp_path):
     path = os.pathsep.join((str(Path(sys.executable).parent), os.environ["PATH"]))
     outpost = Outpost(Stand.NODE, "n", ("env", f"PATH={path}", ssh, "host"))
     assert run_agent_at(outpost, [], within=WITHIN).retries == 1
+
+
+@pytest.mark.parametrize(
+    ("error", "outcome"),
+    [
+        (TimeoutError(), ProbeOutcome.DROPPED),
+        (OSError(errno.EHOSTUNREACH, "No route to host"), ProbeOutcome.PROHIBITED),
+        (OSError(errno.EMFILE, "Too many open files"), ProbeOutcome.INCONCLUSIVE),
+    ],
+)
+def test_connect_errors_on_the_runner_are_classified(monkeypatch, error, outcome):
+    monkeypatch.setattr(socket, "create_connection", Mock(side_effect=error))
+    assert connect_from_runner([("127.0.0.1", 22)], 3)[0][0] is outcome

@@ -17,11 +17,13 @@ from analysis.facts import COCKROACHDB, POSTGRESQL
 from kube.config import default_kubeconfig
 from lab.topology import aws_calico
 from provision.environment.file import load_environment
-from provision.environment.model import Environment, lab_environment
+from provision.environment.model import Environment
 from provision.environment.schema import SCHEMA_FILE, schema_text
 from provision.environment.sections.provider import AttachSettings, LabSettings
 from provision.errors import ProvisionError
-from provision.provider import DEFAULT_LAB_PROFILE, resolve_environment
+from provision.lab_options import DEFAULT_LAB_PROFILE
+from provision.provider import resolve_environment
+from provision.providers.lab import lab_environment
 
 ROOT = Path(__file__).resolve().parents[4]
 SAMPLES = ROOT / "environments"

@@ -11,11 +11,11 @@ from typing import ClassVar
 import pytest
 
 from analysis.core.fleet import Capability, ClusterHandle, Fleet, OutageMode
-from lab.state import Process
 from lab.topology import aws_calico
 from provision.outages import OutageError, OutageOrder, recovery
 from provision.outages.journal import Journal, journal_of, journals_of
 from provision.outages.journaled import Course, JournaledOutages
+from provision.process import Process
 from provision.provider import allow_disruption
 
 ORDER = OutageOrder(OutageMode.ISOLATION, ("us-east-1",))

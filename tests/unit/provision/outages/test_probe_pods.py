@@ -8,9 +8,9 @@ from dataclasses import asdict, replace
 import pytest
 
 from fixtures.source import journal_probes
-from lab.state import Process
 from provision.__main__ import heal
 from provision.outages import probe_pods
+from provision.process import Process
 
 
 class Api:
@@ -29,9 +29,10 @@ class Api:
 @pytest.mark.parametrize(
     "clean_up", [lambda fleet: heal(Namespace(name=fleet.plan.name)), lambda fleet: journal_probes(fleet, "next")]
 )
-def test_only_the_pods_of_a_killed_run_are_deleted(fleet, connect, tmp_path, monkeypatch, clean_up):
+@pytest.mark.parametrize("home", [None, "labs", "environments"])
+def test_only_the_pods_of_a_killed_run_are_deleted(fleet, connect, tmp_path, monkeypatch, clean_up, home):
     monkeypatch.setenv("MESHPROOF_HOME", str(tmp_path))
-    fleet, api = replace(fleet, state_dir=None), connect(probe_pods, Api())
+    fleet, api = replace(fleet, state_dir=home and str(tmp_path / home / fleet.plan.name)), connect(probe_pods, Api())
     parent = asdict(Process.of(os.getppid()))
     for run, owner in (("alive", parent), ("killed", parent | {"pid": 2**22 + 1})):
         path = journal_probes(fleet, run).path

@@ -22,10 +22,11 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from analysis.core.fleet import Capability, DatabaseAccess, Fleet, Outpost, Stand
 from analysis.core.plan import Cni
 from analysis.facts import Gap
-from provision.environment.model import Environment, lab_environment
+from provision.environment.model import Environment
 from provision.errors import ProvisionError, UnreachableError
 from provision.identity import CNI_GROUPS, FOLLOWED
 from provision.provider import NoProgress, allow_disruption, provider_for
+from provision.providers.lab import lab_environment
 
 REGIONS = ("us-east-1", "us-east-2", "us-west-1")
 CLOUD = Path(__file__).parents[3] / "recordings" / "aws-calico" / "facts" / "networks.json"

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from lab.kube.real.assets import VARIABLE, find_assets
+from lab.kube.real.assets import find_assets
 from provision.errors import ProvisionError
+from provision.lab_options import KUBE_ASSETS_VARIABLE
 
 
 @pytest.fixture
 def folder(tmp_path, monkeypatch):
     """A folder with programs that say what versions they are."""
-    monkeypatch.delenv(VARIABLE, raising=False)
+    monkeypatch.delenv(KUBE_ASSETS_VARIABLE, raising=False)
 
     def fill(**programs: str):
         for name, says in programs.items():
@@ -29,7 +30,7 @@ def test_nothing_is_asked_for(folder):
 
 def test_the_option_comes_before_the_variable(folder, monkeypatch):
     where = folder(kube_apiserver="Kubernetes v1.36.3", etcd="etcd Version: 3.6.8\\nGit SHA: x")
-    monkeypatch.setenv(VARIABLE, "/nowhere")
+    monkeypatch.setenv(KUBE_ASSETS_VARIABLE, "/nowhere")
     found = find_assets(str(where))
     assert found is not None
     assert found.folder == where
@@ -37,11 +38,11 @@ def test_the_option_comes_before_the_variable(folder, monkeypatch):
 
 
 def test_a_missing_program_is_named(folder, monkeypatch):
-    monkeypatch.setenv(VARIABLE, str(folder(kube_apiserver="Kubernetes v1.36.3")))
+    monkeypatch.setenv(KUBE_ASSETS_VARIABLE, str(folder(kube_apiserver="Kubernetes v1.36.3")))
     with pytest.raises(ProvisionError) as caught:
         find_assets()
     assert caught.value.what == "no etcd there"
-    assert caught.value.where.startswith(VARIABLE)
+    assert caught.value.where.startswith(KUBE_ASSETS_VARIABLE)
     assert "lab:kubeadm" in str(caught.value)
 
 

@@ -10,10 +10,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from analysis.core.fleet import Capability, DatabaseAccess, Fleet
 from analysis.facts import COCKROACHDB
-from lab.database.certificates import node_names
-from lab.kube.pki import Authority
 from lab.topology import aws_calico
 from probes.database.cockroachdb import CockroachDB
+from provision.pki import Authority, node_names
 from tests.unit.probes.database.cockroachdb.cluster_double import REGIONS, RELEASES, ClusterDouble
 from tests.unit.probes.database.cockroachdb.wire_double import WireDouble, free_port
 

@@ -1,0 +1,75 @@
+"""Attach, replay, heal and cloud provisioning need neither Linux nor the lab on the runner."""
+
+import os
+import re
+import socket
+import subprocess
+import sys
+from ipaddress import IPv4Address
+from pathlib import Path
+
+import psutil
+
+from analysis.core.fleet import Outpost, Stand
+from analysis.facts import Door, Instance, ProbeOutcome
+from probes.observers.underlay.nodes import _knock_from
+from provision.process import Process
+
+ROOT = Path(__file__).parents[2]
+PACKAGES = ("analysis", "kube", "probes", "provision", "scenarios", "reporting", "fixtures", "meshproof", "suites")
+LINUX_CODE = ("probes/agent/", "provision/incluster/", "provision/providers/lab.py", "meshproof/commands/lab.py")
+SOURCES = [
+    name
+    for package in PACKAGES
+    for path in sorted((ROOT / package).rglob("*.py"))
+    if not (name := str(path.relative_to(ROOT))).startswith(LINUX_CODE)
+]
+
+LINUX_ONLY = re.compile(
+    r"""["']/(?:proc|sys|dev/shm)\b | ["']127\.0\.0\.(?![01]\b)\d+ | \b(?:
+    ctypes | prctl | setpriv | setns | unshare | epoll | EPOLL\w+ | EpollSelector
+    | (?:pid|mem|event|timer)fd\w* | [gs]etxattr | posix_fa\w+
+    | sched_[gs]etaffinity | cpu_affinity | prlimit | pipe2 | fdatasync | waitid | sigtimedwait | sigwaitinfo
+    | O_(?:PATH|TMPFILE|DIRECT|NOATIME) | CLOCK_BOOTTIME | AF_(?:NETLINK|PACKET) | SOCK_(?:NONBLOCK|CLOEXEC)
+    | TCP_(?:KEEPIDLE|USER_TIMEOUT|INFO|QUICKACK|CORK) | SO_(?:MARK|PEERCRED|BINDTODEVICE) | MSG_(?:MORE|ERRQUEUE)
+    )\b""",
+    re.VERBOSE,
+)
+ALLOWED = {
+    ("fixtures/outage_lab.py", "sched_getaffinity"),  # only with a lab
+    ("fixtures/outage_lab.py", "setpriv"),
+    ("probes/observers/underlay/nodes.py", '"/proc'),  # read on the node
+}
+NOT_IMPORTABLE = ("lab", "probes.agent", "asyncssh", "grpclib", "patroni", "rattler", "pyroute2")
+
+
+def test_runner_code_names_no_linux_only_interface():
+    found = {(name, match) for name in SOURCES for match in LINUX_ONLY.findall((ROOT / name).read_text())}
+    assert found <= ALLOWED
+
+
+def test_runner_code_imports_without_the_lab_and_the_agent():
+    modules = [name.removesuffix(".py").removesuffix("/__init__").replace("/", ".") for name in SOURCES]
+    imports = ", ".join(module for module in modules if not module.endswith("__main__"))
+    script = f"import sys; sys.modules.update(dict.fromkeys({NOT_IMPORTABLE})); import {imports}"
+    subprocess.run([sys.executable, "-c", script], cwd=ROOT, check=True)
+
+
+def test_the_runner_probes_ports_without_starting_the_agent(monkeypatch):
+    monkeypatch.delattr(subprocess, "Popen")
+    loopback = IPv4Address("127.0.0.1")
+    node = Instance("east", "node-1", loopback, loopback)
+    with socket.create_server((str(loopback), 0)) as listening, socket.socket() as closed:
+        closed.bind((str(loopback), 0))
+        targets = [(node, Door.SSH, each.getsockname()[1]) for each in (listening, closed)]
+        probes = _knock_from(Outpost(Stand.OPERATOR, "this machine", ()), targets)
+    assert [probe.outcome for probe in probes] == [ProbeOutcome.OPEN, ProbeOutcome.REFUSED]
+
+
+def test_process_identity_is_the_same_in_another_process_and_after_a_clock_step(monkeypatch):
+    script = f"from provision.process import Process; print(Process.of({os.getpid()}).birth)"
+    birth = subprocess.check_output([sys.executable, "-c", script], cwd=ROOT, text=True).strip()
+    stepped = psutil.boot_time() + 3600
+    monkeypatch.setattr(psutil._psplatform, "boot_time", lambda: stepped)
+    assert Process(os.getpid(), birth).alive
+    assert not Process(os.getppid(), birth).alive
