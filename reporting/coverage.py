@@ -186,8 +186,8 @@ def _inapplicable(requirement: Requirement, fleet: Fleet | None, needs: Iterable
 def _as_violation(row: Row, regions: Sequence[str], nodes: Collection[str]) -> Violation:
     telling = row.telling
     if telling is None:
-        return Violation(row.requirement.id)
-    return locate(row.requirement.id, telling.layer, telling.subjects, regions, nodes)
+        return Violation(row.requirement)
+    return locate(row.requirement, telling.layer, telling.subjects, regions, nodes)
 
 
 def _explained(row: Row, violated: Sequence[Violation], regions: Sequence[str], nodes: Collection[str]) -> Row:

@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, IPv4Network
 from itertools import combinations
 
 from analysis.core.cidr import ADDRESS_BITS, PrefixTable, overlaps
-from analysis.core.formatting import count, file_first, gap_findings, listed, qualified, unseen_regions
+from analysis.core.formatting import count, gap_findings, listed, qualified, unseen_regions
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni, Plan, RegionPlan
 from analysis.core.verdict import Finding, Verdict, conclude
@@ -70,7 +70,6 @@ def judge_subnets_as_planned(plan: Plan, networks: Networks) -> Verdict:
         violations=violations,
         gaps=gap_findings(networks.gaps, "networks") + _unknown_networks(plan, networks),
         warnings=warnings,
-        remedy=file_first("regions[].network and regions[].node_cidr", "correct the subnets"),
     )
 
 
@@ -101,10 +100,6 @@ def judge_pod_ranges_disjoint(plan: Plan, addressing: Addressing) -> Verdict:
             if pool.region != other.region
         ],
         gaps=gap_findings(addressing.gaps) + unseen_regions(plan, serving, "an enabled pool of pod addresses"),
-        remedy=file_first(
-            "regions[].pod_cidr and regions[].context",
-            "disable or delete the pool that the plan does not give to its cluster",
-        ),
     )
 
 
@@ -175,7 +170,6 @@ def judge_ranges_apart(plan: Plan, addressing: Addressing, configuration: MeshCo
             *unseen_regions(plan, (pool.region for pool in addressing.pools), "pools"),
             *_unknown_identities(plan, configuration),
         ],
-        remedy=file_first("regions[].node_cidr, pod_cidr and service_cidr", "migrate to CIDRs that do not overlap"),
     )
 
 
@@ -201,7 +195,6 @@ def judge_pod_addresses(plan: Plan, inventory: Inventory) -> Verdict:
             if address not in ranges[pod.region]
         ],
         gaps=gap_findings(inventory.gaps) + unseen_regions(plan, (pod.region for pod in inventory.pods), "pods"),
-        remedy=file_first("regions[].pod_cidr", "correct the CNI's pools, then restart the affected pods"),
     )
 
 
@@ -237,9 +230,6 @@ def judge_service_addresses(plan: Plan, inventory: Inventory) -> Verdict:
         what="services",
         violations=violations,
         gaps=gap_findings(inventory.gaps) + unseen_regions(plan, (service.region for service in services), "services"),
-        remedy=file_first(
-            "regions[].service_cidr and dns_address", "compare it with the API server's --service-cluster-ip-range"
-        ),
     )
 
 
@@ -263,7 +253,6 @@ def judge_node_addresses(plan: Plan, inventory: Inventory) -> Verdict:
             if node.internal_ip is None or node.internal_ip not in ranges[node.region]
         ],
         gaps=gap_findings(inventory.gaps) + _unknown_nodes(plan, inventory),
-        remedy=file_first("regions[].node_cidr", "look at the node's subnet and the kubelet's --node-ip"),
     )
 
 
@@ -288,9 +277,6 @@ def judge_blocks_in_own_range(plan: Plan, addressing: Addressing) -> Verdict:
             if not block.cidr.subnet_of(ranges[block.region])
         ],
         gaps=gap_findings(addressing.gaps) + _unknown_blocks(plan, addressing),
-        remedy=file_first(
-            "regions[].pod_cidr", "disable the foreign pool, then move the pods that took addresses from it"
-        ),
     )
 
 
@@ -315,7 +301,6 @@ def judge_blocks_owned_once(plan: Plan, addressing: Addressing) -> Verdict:
             for cidr, claimants in owners.items()
         ],
         gaps=gap_findings(addressing.gaps) + _unknown_blocks(plan, addressing),
-        remedy=file_first("regions[].context", "find out which claim has pods, and release the other"),
     )
 
 
@@ -345,7 +330,6 @@ def judge_block_sizes(plan: Plan, addressing: Addressing) -> Verdict:
             ),
         ],
         gaps=gap_findings(addressing.gaps) + _unknown_blocks(plan, addressing),
-        remedy=file_first("regions[].block_size", "migrate to a pool with that block size"),
     )
 
 

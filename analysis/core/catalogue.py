@@ -1,16 +1,26 @@
-"""The requirement catalogue: what there is to verify, and where each requirement says anything."""
+"""Load the requirement catalogue from suites/AREA/requirements.yaml. See docs/internals/catalogue.md."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, fields, replace
 from enum import Enum
+from functools import cache, partial
+from graphlib import TopologicalSorter
+from pathlib import Path
 from typing import Any
 
+import yaml
+
 from analysis.core.fleet import ABSENT_BY_DESIGN, ENABLED_BY, Capability, Fleet
+from analysis.core.layer import Layer
 from analysis.core.plan import Cni
 from analysis.core.suggestions import did_you_mean
-from analysis.core.verdict import Verdict, not_applicable, not_tested
+from analysis.core.verdict import Outcome, Verdict, not_applicable, not_tested
+
+_SUITES = Path(__file__).parents[2] / "suites"
+_LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # PyYAML can be built without libyaml
 
 ALL = "all"
 """Every requirement, as an entry of `scope`."""
@@ -36,32 +46,61 @@ class Level(str, Enum):
 
 
 class CatalogueError(ValueError):
-    """The catalogue is not written as it should be, or an id in it is asked for that it does not have."""
+    """The catalogue is invalid, or has no requirement with the requested id."""
 
 
 @dataclass(frozen=True)
+class Method:
+    """How a requirement is verified: what is observed, and the condition for each verdict. All are Markdown."""
+
+    observation: str
+    met: str
+    violated: str
+    inconclusive: str
+
+
+@dataclass(frozen=True, eq=False)
 class Requirement:
-    """One promise.
+    """One entry of the catalogue. Attributes that are not listed here are the fields in docs/internals/catalogue.md.
 
     Attributes:
         id: area and number ("NET-ROUTE-008").
-        title: the promise in one plain sentence.
-        area: key of its area ("NET-ROUTE").
-        area_name: the area in words ("Route exchange").
-        cni: the CNIs that it applies to ("calico", "cilium"); empty for all.
-        cloud: the cloud that it applies to ("aws", "azure"); empty for all.
-        needs: what the environment must allow before it can be verified.
+        area: the prefix of its id ("NET-ROUTE").
+        area_name: the title of the area ("Route exchange").
+        suite: the area's folder in suites/ ("routing").
+        higher_layer_effects: `causes`, resolved to requirement ids.
+        direct_effects: `explains`, resolved to requirement ids, and the requirements that are a `symptom_of` this one.
     """
 
     id: str
-    title: str
     area: str
     area_name: str
+    suite: str
+    title: str
     severity: Severity
-    level: Level
-    cni: tuple[str, ...]
-    cloud: str
-    needs: frozenset[Capability]
+    layer: Layer
+    level: Level = Level.MUST
+    cni: tuple[str, ...] = ()
+    cloud: str = ""
+    needs: frozenset[Capability] = frozenset()
+    outages: tuple[str, ...] = ()
+    two_regions: bool = False
+    method: Method | None = None
+    remedy: str = ""
+    affects_service: bool = True
+    per_path: bool = False
+    symptom_of: tuple[str, ...] = ()
+    causes: tuple[str, ...] = ()
+    explains: tuple[str, ...] = ()
+    depends_on: tuple[str, ...] = ()
+    higher_layer_effects: frozenset[str] = frozenset()
+    direct_effects: frozenset[str] = frozenset()
+
+    def with_remedy(self, verdict: Verdict) -> Verdict:
+        """Return the verdict, with this entry's remedy if it is violated and its judge gave none."""
+        if verdict.outcome is Outcome.VIOLATED and self.remedy and not verdict.remedy:
+            return replace(verdict, remedy=self.remedy)
+        return verdict
 
     def unavailable(self, fleet: Fleet, also_needs: Iterable[Capability] = ()) -> Verdict | None:
         """Decide from the environment file and the flags alone whether a check of this requirement can run.
@@ -98,10 +137,19 @@ def lacking_capability(fleet: Fleet, needs: frozenset[Capability]) -> Verdict | 
 
 
 @dataclass(frozen=True)
+class FailureMode:
+    """A named failure that links causes to symptoms. It also has the symptoms of the modes that it `implies`."""
+
+    description: str
+    implies: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
 class Catalogue:
-    """All requirements, in the order of the file."""
+    """All requirements in report order, and the failure modes by name."""
 
     requirements: tuple[Requirement, ...]
+    failure_modes: Mapping[str, FailureMode]
 
     def get(self, requirement: str) -> Requirement:
         """The requirement with that id.
@@ -133,47 +181,127 @@ class Catalogue:
         return {requirement.id for requirement in self.requirements}
 
 
-def parse_catalogue(data: Mapping[str, Any]) -> Catalogue:
-    """Read the catalogue from what YAML makes of `suites/requirements.yaml`.
+def load_catalogue(suites: Path = _SUITES) -> Catalogue:
+    """Read `catalogue.yaml` and each area's `requirements.yaml` in a suites folder, once per process.
 
     Raises:
-        CatalogueError: an entry lacks a field, has an unknown one, or a value nobody defined; the message says where.
+        CatalogueError: a file is unreadable or invalid. The message names the file, the requirement and the field.
     """
-    return Catalogue(
-        tuple(
-            _requirement(identifier, entry, area, group["name"])
-            for area, group in data.items()
-            for identifier, entry in group["requirements"].items()
-        )
-    )
+    return _load(suites.resolve())
+
+
+@cache
+def _load(suites: Path) -> Catalogue:
+    with _located(path := suites / "catalogue.yaml"):
+        index = _fields(yaml.load(path.read_bytes(), _LOADER), _INDEX, _INDEX)  # noqa: S506 - a safe loader
+        if unlisted := {file.parent.name for file in suites.glob("*/requirements.yaml")} - set(index["areas"]):
+            raise CatalogueError(f"areas: {min(unlisted)} is missing")
+    requirements = [item for suite in index["areas"] for item in _read_area(suites / suite / "requirements.yaml")]
+    modes = index["failure_modes"]
+    return Catalogue(tuple(_link(suites, requirements, modes)), modes)
+
+
+def _read_area(path: Path) -> Iterator[Requirement]:
+    with _located(path):
+        area = _fields(yaml.load(path.read_bytes(), _LOADER), _AREA, ("area", "name", "requirements"))  # noqa: S506
+        for identifier, entry in area["requirements"].items():
+            with _located(identifier):
+                if str(identifier).rpartition("-")[0] != area["area"]:
+                    raise CatalogueError(f"expected an id of the area {area['area']}")
+                values = _fields(entry, _ENTRY, _REQUIRED)
+            dependencies = (*area.get("depends_on", ()), *values.get("depends_on", ()))
+            values["depends_on"] = tuple(other for other in dependencies if other != identifier)
+            yield Requirement(identifier, area["area"], area["name"], path.parent.name, **values)
+
+
+def _link(suites: Path, requirements: Sequence[Requirement], modes: Mapping[str, FailureMode]) -> Iterator[Requirement]:
+    """Validate the names in the causal links and resolve them to requirement ids."""
+
+    def symptoms(name: str) -> frozenset[str]:
+        return frozenset(item.id for item in requirements if name in item.symptom_of)
+
+    def expand(names: Iterable[str]) -> frozenset[str]:
+        return frozenset().union(*(expansion[_name(name, expansion)] for name in names))
+
+    ids = {item.id for item in requirements}
+    expansion = {identifier: frozenset({identifier}) for identifier in ids}
+    for name in modes:
+        expansion[name] = symptoms(name) | expand(modes[name].implies)
+    for item in requirements:
+        with _located(f"{suites / item.suite / 'requirements.yaml'}: {item.id}"):
+            _names(list(item.symptom_of), expansion)
+            _names(list(item.depends_on), ids)
+            direct = expand(item.explains) | symptoms(item.id)
+            yield replace(item, higher_layer_effects=expand(item.causes), direct_effects=direct)
+
+
+def _failure_modes(data: Any) -> dict[str, FailureMode]:
+    """The failure modes, each after those that it implies."""
+    modes = {}
+    for name, entry in _typed(dict, data).items():
+        with _located(name):
+            parsers: _Parsers = {"description": _text, "implies": partial(_names, known=data)}
+            modes[name] = FailureMode(**_fields(entry, parsers, ("description",)))
+    order = TopologicalSorter({name: mode.implies for name, mode in modes.items()}).static_order()
+    return {name: modes[name] for name in order}
+
+
+@contextmanager
+def _located(where: object) -> Iterator[None]:
+    try:
+        yield
+    except (OSError, ValueError, yaml.YAMLError) as error:
+        raise CatalogueError(f"{where}: {error}") from error
+
+
+def _fields(data: Any, parsers: _Parsers, required: Iterable[str]) -> dict[str, Any]:
+    values = {}
+    for key, value in _typed(dict, data).items():
+        parse = parsers[_name(key, parsers)]
+        with _located(key):
+            values[key] = parse(value)
+    if missing := [key for key in required if key not in values]:
+        raise CatalogueError(f"{missing[0]} is missing")
+    return values
+
+
+def _typed(kind: type, value: Any) -> Any:
+    if not isinstance(value, kind):
+        raise CatalogueError(f"expected a {kind.__name__}, found {value!r}")
+    return value
+
+
+def _name(value: Any, known: Collection[str] = ()) -> str:
+    name: str = _text(value)
+    if known and name not in known:
+        raise CatalogueError(f"{name} is unknown{did_you_mean(name, known)}")
+    return name
+
+
+def _names(values: Any, known: Collection[str] = ()) -> tuple[str, ...]:
+    return tuple(_name(value, known) for value in _typed(list, values))
 
 
 def _cni_name(cni: Cni) -> str:
     return cni.value.partition("-")[0]
 
 
-def _requirement(identifier: str, entry: Mapping[str, Any], area: str, area_name: str) -> Requirement:
-    unknown = set(entry) - {"title", "severity", "level", "cni", "cloud", "needs"}
-    if unknown:
-        raise CatalogueError(f"{identifier}: unknown field {', '.join(sorted(unknown))}")
-    if identifier.rpartition("-")[0] != area:
-        raise CatalogueError(f"{identifier} stands under {area}")
-    cni = tuple(entry.get("cni", ()))
-    if unknown := set(cni) - set(map(_cni_name, Cni)):
-        raise CatalogueError(f"{identifier}: unknown cni {', '.join(sorted(unknown))}")
-    try:
-        return Requirement(
-            id=identifier,
-            title=entry["title"],
-            area=area,
-            area_name=area_name,
-            severity=Severity(entry["severity"]),
-            level=Level(entry.get("level", "must")),
-            cni=cni,
-            cloud=entry.get("cloud", ""),
-            needs=frozenset(Capability(name) for name in entry.get("needs", ())),
-        )
-    except KeyError as error:
-        raise CatalogueError(f"{identifier}: {error.args[0]} is missing") from error
-    except ValueError as error:
-        raise CatalogueError(f"{identifier}: {error}") from error
+# The file format. Not pydantic models: `analysis` may not import pydantic.
+_Parsers = Mapping[str, Callable[[Any], object]]
+_text = partial(_typed, str)
+_INDEX: _Parsers = {"areas": _names, "failure_modes": _failure_modes}
+_AREA: _Parsers = {"area": _text, "name": _text, "depends_on": _names, "requirements": partial(_typed, dict)}
+_METHOD: _Parsers = {field.name: _text for field in fields(Method)}
+_ENTRY: _Parsers = {
+    "severity": Severity,
+    "level": Level,
+    "layer": Layer,
+    "cni": partial(_names, known=set(map(_cni_name, Cni))),
+    "cloud": partial(_name, known=("aws", "azure")),
+    "needs": lambda names: frozenset(map(Capability, _names(names))),
+    "method": lambda data: Method(**_fields(data, _METHOD, _METHOD)),
+    **dict.fromkeys(("title", "remedy"), _text),
+    **dict.fromkeys(("two_regions", "affects_service", "per_path"), partial(_typed, bool)),
+    **dict.fromkeys(("outages", "symptom_of", "causes", "explains", "depends_on"), _names),
+}
+_REQUIRED = ("title", "severity", "layer")

@@ -109,7 +109,7 @@ def conclude(
         measured: the figure that came nearest to its limit, in words; a verdict that is met tells it, so that a reader
             sees the margin.
         cause: likely cause of the violations; by default that of the first.
-        remedy: what the reader should do about them.
+        remedy: what to do about them, if that depends on the facts; the default is the remedy in the catalogue.
         warnings: remarks that leave the outcome as it is.
     """
     violated, missing = tuple(violations), tuple(gaps)

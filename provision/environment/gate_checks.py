@@ -3,16 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from pathlib import Path
 
-import yaml
-
-from analysis.core.catalogue import ALL, parse_catalogue
+from analysis.core.catalogue import ALL, load_catalogue
 from analysis.core.suggestions import did_you_mean
 from provision.environment.errors import Problem
 from provision.environment.model import Environment
-
-_CATALOGUE = Path(__file__).parents[2] / "suites" / "requirements.yaml"
 
 
 def check_gate(environment: Environment) -> Iterator[Problem]:
@@ -20,14 +15,14 @@ def check_gate(environment: Environment) -> Iterator[Problem]:
     scope = environment.scope
     if not (scope.include or scope.exclude or environment.waivers):
         return
-    requirements = parse_catalogue(yaml.safe_load(_CATALOGUE.read_bytes())).requirements
+    requirements = load_catalogue().requirements
     ids = {requirement.id for requirement in requirements}
     known = {ALL, *ids, *(requirement.area for requirement in requirements)}
     for key, names in (("include", scope.include), ("exclude", scope.exclude)):
         for index, name in enumerate(names):
             if name not in known:
                 advice = f"a requirement id, an area or {ALL}{did_you_mean(name, known)}"
-                yield Problem(("scope", key, index), "is not in suites/requirements.yaml", advice, name)
+                yield Problem(("scope", key, index), "is not in the requirement catalogue", advice, name)
             elif key == "exclude" and name in scope.include:
                 yield Problem(("scope", key, index), "is also in scope.include", "each entry in one list only", name)
     for index, waiver in enumerate(environment.waivers):

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum
 
+from analysis.core.catalogue import load_catalogue
 from analysis.core.fleet import OutageMode
 from analysis.core.plan import Plan
 
@@ -58,24 +59,6 @@ class Experiment:
         }[self.victims]
 
 
-_SERVES: dict[str, tuple[OutageMode, ...]] = {
-    "DB-SURV-001": (OutageMode.PODS,),
-    "DB-SURV-002": (OutageMode.ISOLATION, OutageMode.ONE_WAY),
-    "DB-SURV-003": (OutageMode.ISOLATION,),
-    "DB-SURV-006": (OutageMode.POWER, OutageMode.PODS),
-    "DB-SURV-007": (OutageMode.POD_EACH,),
-    "DB-SURV-008": (OutageMode.CONTROL_PLANE,),
-    "DB-SURV-009": (OutageMode.ROUTING,),
-    "DB-SURV-011": (OutageMode.PODS, OutageMode.ISOLATION, OutageMode.POWER, OutageMode.HANG, OutageMode.ONE_WAY),
-    "DB-SURV-013": (OutageMode.SHUTDOWN,),
-    "DB-SURV-014": (OutageMode.PODS,),
-}
-"""Requirements that speak of certain modes. All others speak of whatever outages there are."""
-
-_OF_TWO_REGIONS = "DB-SURV-006"
-"""Of those, the one that speaks of regions that are lost together."""
-
-
 def programme(plan: Plan, modes: Iterable[OutageMode], *, everything: bool) -> tuple[Experiment, ...]:
     """The experiments of a run, in the order in which they are made.
 
@@ -108,11 +91,12 @@ def programme(plan: Plan, modes: Iterable[OutageMode], *, everything: bool) -> t
 
 def serving(requirement: str, experiments: Iterable[Experiment]) -> tuple[Experiment, ...]:
     """Those of the experiments that a requirement speaks of."""
-    if requirement not in _SERVES:
+    entry = load_catalogue().get(requirement)
+    modes = set(map(OutageMode, entry.outages))
+    if not modes:
         return tuple(experiments)
     return tuple(
         experiment
         for experiment in experiments
-        if experiment.mode in _SERVES[requirement]
-        and (experiment.victims is Victims.OTHERS) is (requirement == _OF_TWO_REGIONS)
+        if experiment.mode in modes and (experiment.victims is Victims.OTHERS) is entry.two_regions
     )

@@ -7,17 +7,14 @@ from analysis.addressing.allocation import judge_pod_ranges_disjoint, judge_rang
 
 @pytest.mark.requirement("NET-ADDR-003")
 def test_pod_ranges_do_not_overlap(plan, facts, require):
-    """The pod ranges of the clusters do not overlap."""
     require(judge_pod_ranges_disjoint(plan, facts.addressing))
 
 
 @pytest.mark.requirement("NET-ADDR-004")
 def test_routed_service_ranges_do_not_overlap(plan, facts, require):
-    """Routed service CIDRs do not overlap; if they are not routed, DNS forwards to no remote ClusterIP."""
     require(judge_service_ranges(plan, facts.configuration))
 
 
 @pytest.mark.requirement("NET-ADDR-005")
 def test_all_ranges_stay_apart(plan, facts, require):
-    """No node, pod or service CIDR overlaps another, except service CIDRs that are not routed."""
     require(judge_ranges_apart(plan, facts.addressing, facts.configuration))

@@ -7,11 +7,9 @@ from analysis.addressing.allocation import judge_networks_disjoint, judge_subnet
 
 @pytest.mark.requirement("NET-ADDR-001")
 def test_regional_networks_do_not_overlap(plan, facts, require):
-    """The networks of the regions do not overlap."""
     require(judge_networks_disjoint(plan, facts.networks))
 
 
 @pytest.mark.requirement("NET-ADDR-002")
 def test_subnets_lie_in_their_network(plan, facts, require):
-    """Each region's network contains the planned node subnet, and all its subnets lie inside its CIDR."""
     require(judge_subnets_as_planned(plan, facts.networks))

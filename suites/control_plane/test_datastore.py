@@ -7,17 +7,14 @@ from analysis.control_plane.datastore import judge_store_members, judge_store_po
 
 @pytest.mark.requirement("MESH-CP-003")
 def test_stores_hold_their_own_state(plan, facts, require):
-    """Every cluster's store holds its own state, and that of other clusters only as cached copies."""
     require(judge_stores_own(plan, facts.federation))
 
 
 @pytest.mark.requirement("MESH-CP-013")
 def test_stores_share_no_port(plan, facts, require):
-    """The mesh's store and Kubernetes' own do not fight over one port of a node."""
     require(judge_store_port_apart(plan, facts.inventory, facts.federation))
 
 
 @pytest.mark.requirement("MESH-CP-019")
 def test_servers_are_members_with_a_majority_to_spare(plan, facts, require):
-    """All servers of a cluster are members of its store, with a majority to spare."""
     require(judge_store_members(plan, facts.inventory))

@@ -9,18 +9,15 @@ from analysis.routing.bgp import judge_declared_peers, judge_sessions_complete
 @pytest.mark.needs("bgp")
 @pytest.mark.requirement("MESH-CP-015")
 def test_all_sessions_are_established(plan, facts, require):
-    """All of the mesh's own health probes succeed, or all of its BGP sessions are established."""
     require(judge_sessions_complete(plan, facts.inventory, facts.routing))
 
 
 @pytest.mark.needs("tunnel-map")
 @pytest.mark.requirement("MESH-CP-015")
 def test_agents_reach_all_nodes(plan, facts, require):
-    """All of the mesh's own health probes succeed, or all of its BGP sessions are established."""
     require(judge_node_health(plan, facts.inventory, facts.federation))
 
 
 @pytest.mark.requirement("MESH-CP-016")
 def test_sessions_are_with_declared_peers(plan, facts, require):
-    """Every BGP session is with a declared peer."""
     require(judge_declared_peers(plan, facts.inventory, facts.configuration, facts.routing))

@@ -21,7 +21,6 @@ CAUSE = "the data path hangs on the control plane of another cluster"
 @pytest.mark.disruptive
 @pytest.mark.requirement("MESH-CP-010")
 def test_traffic_goes_on_without_a_control_plane(plan, churn, control_plane, evidence, require):
-    """While one cluster's mesh control plane is down, running pods of all clusters still reach each other."""
     lost = plan.regions[-1]
     watches = [
         (f"pod {target.address} of {target.region}", churn.lookouts(outside=target.region), churn.answers(target))
@@ -44,7 +43,6 @@ def test_traffic_goes_on_without_a_control_plane(plan, churn, control_plane, evi
 @pytest.mark.needs("tunnel-map")
 @pytest.mark.requirement("MESH-CP-010")
 def test_the_others_stay_connected_without_a_control_plane(plan, churn, control_plane, evidence, require):
-    """While one cluster's mesh control plane is down, running pods of all clusters still reach each other."""
     lost = plan.regions[-1]
     watches = [
         (
@@ -71,7 +69,6 @@ def test_the_others_stay_connected_without_a_control_plane(plan, churn, control_
 @pytest.mark.needs("bgp")
 @pytest.mark.requirement("MESH-CP-011")
 def test_pods_made_meanwhile_are_reachable_afterwards(plan, churn, control_plane, evidence, require):
-    """Once a failed control plane is back, changes in its cluster spread again within the convergence time."""
     make_a_pod_during_an_outage(plan, churn, control_plane, churn.answers, "answers pods of the other clusters")
 
     churn.keep(evidence)
@@ -82,7 +79,6 @@ def test_pods_made_meanwhile_are_reachable_afterwards(plan, churn, control_plane
 @pytest.mark.needs("tunnel-map")
 @pytest.mark.requirement("MESH-CP-011")
 def test_agents_learn_afterwards_what_came_meanwhile(plan, churn, control_plane, evidence, require):
-    """Once a failed control plane is back, changes in its cluster spread again within the convergence time."""
     make_a_pod_during_an_outage(
         plan,
         churn,

@@ -21,19 +21,16 @@ from scenarios.pod_churn import SETTLED_WITHIN
 @pytest.mark.supplementary
 @pytest.mark.requirement("MESH-CP-018")
 def test_global_services_span_clusters(plan, facts, require):
-    """Services that span clusters balance over the connected ones, and none is in a database namespace."""
     require(judge_global_services(plan, facts.federation))
 
 
 @pytest.mark.requirement("MESH-CP-018")
 def test_connections_reach_all_clusters(plan, facts, require):
-    """Services that span clusters balance over the connected ones, and none is in a database namespace."""
     require(judge_balance(plan, facts.federation))
 
 
 @pytest.mark.requirement("MESH-CP-018")
 def test_backends_that_are_gone_leave_in_time(plan, facts, churn, spanning_service, evidence, require):
-    """Services that span clusters balance over the connected ones, and none is in a database namespace."""
     lost, budget = plan.regions[-1].name, plan.budgets.convergence
     promise = (
         f"within {budget.total_seconds():g} s after the last pod of {lost} behind a service is gone, the other "

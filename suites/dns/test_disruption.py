@@ -17,7 +17,6 @@ LOCAL_NAME = "kubernetes.default.svc.cluster.local"
 @pytest.mark.needs("database-pods")
 @pytest.mark.requirement("NET-DNS-011")
 def test_a_recreated_pod_is_found_at_its_new_address(plan, churn, nameservers, evidence, require):
-    """Cached answers expire, and a recreated pod resolves in the other clusters, within the DNS change budget."""
     region, budget = plan.regions[0].name, plan.budgets.dns_change
     observers = churn.lookouts(outside=region)
     name, address = nameservers.member(region)
@@ -42,7 +41,6 @@ def test_a_recreated_pod_is_found_at_its_new_address(plan, churn, nameservers, e
 @pytest.mark.disruptive
 @pytest.mark.requirement("NET-DNS-014")
 def test_resolution_goes_on_without_one_server(plan, churn, nameservers, evidence, require):
-    """DNS servers and upstreams are spread over several nodes, and resolution survives the loss of one server."""
     region = plan.regions[-1].name
     observers, look = churn.lookouts(outside=region), nameservers.forwards_to(region)
     subject = f"answers for the zone of {region}"
@@ -59,7 +57,6 @@ def test_resolution_goes_on_without_one_server(plan, churn, nameservers, evidenc
 @pytest.mark.disruptive
 @pytest.mark.requirement("NET-DNS-015")
 def test_local_names_do_without_a_remote_cluster(plan, churn, nameservers, evidence, require):
-    """While a remote cluster's DNS is down, local names still resolve within the DNS latency budget."""
     region = plan.regions[-1].name
     names = [LOCAL_NAME, *([plan.external_name] if plan.external_name else [])]
     observers, look = churn.lookouts(outside=region), nameservers.resolves_as_fast(*names)
@@ -79,7 +76,6 @@ def test_local_names_do_without_a_remote_cluster(plan, churn, nameservers, evide
 @pytest.mark.disruptive
 @pytest.mark.requirement("NET-DNS-016")
 def test_forwarding_survives_a_restart_of_the_servers(plan, churn, nameservers, evidence, require):
-    """Forwarding survives a restart of the DNS servers, and neither k3s nor the add-on manager reverts it."""
     region, budget = plan.regions[0].name, plan.budgets.dns_change
     observers = churn.standing(on_host=False, inside=region)[-1:]
     look = nameservers.forwards_to(*(other.name for other in plan.others(region)))

@@ -18,59 +18,49 @@ from analysis.formation.versions import judge_versions
 
 @pytest.mark.requirement("DB-FORM-001")
 def test_all_nodes_are_live(plan, facts, require):
-    """Every region has exactly the planned number of live database nodes."""
     require(judge_live_nodes(plan, facts.database))
 
 
 @pytest.mark.requirement("DB-FORM-002")
 def test_all_nodes_belong_to_one_database(plan, facts, require):
-    """Clients in every region reach the same database cluster."""
     require(judge_one_cluster(plan, facts.database))
 
 
 @pytest.mark.requirement("DB-FORM-003")
 def test_nodes_state_their_region(plan, facts, require):
-    """Every live database node states the region it runs in, and the database knows exactly the planned regions."""
     require(judge_localities(plan, facts.database))
 
 
 @pytest.mark.requirement("DB-FORM-005")
 def test_a_second_init_is_turned_down(facts, require):
-    """A second attempt to initialise the database is rejected."""
     require(judge_initialised_once(facts.database))
 
 
 @pytest.mark.requirement("DB-FORM-006")
 def test_pods_wait_for_initialisation(facts, require):
-    """Before initialisation, database pods run without being Ready and say so on their health address."""
     require(judge_before_init(facts.database, facts.workloads))
 
 
 @pytest.mark.requirement("DB-FORM-007")
 def test_join_lists_cover_all_regions(plan, facts, require):
-    """Every join list names planned nodes only, and at least two of each region, or its only one."""
     require(judge_join_lists(plan, facts.workloads, facts.database))
 
 
 @pytest.mark.requirement("DB-FORM-008")
 def test_nodes_advertise_their_full_names(plan, facts, require):
-    """Every live database node advertises its full name."""
     require(judge_advertised_names(plan, facts.database))
 
 
 @pytest.mark.requirement("DB-FORM-009")
 def test_all_nodes_run_one_version(plan, facts, require):
-    """All live database nodes run the same version, from the same pinned image."""
     require(judge_versions(plan, facts.database, facts.workloads))
 
 
 @pytest.mark.requirement("DB-FORM-010")
 def test_every_node_is_connected_to_every_other(plan, facts, require):
-    """Every live database node has a healthy connection to every other, or to the primary if there is one."""
     require(judge_links(plan, facts.database))
 
 
 @pytest.mark.requirement("DB-FORM-022")
 def test_clock_offsets_are_far_from_the_limit(plan, facts, require):
-    """Clock offsets stay below 80 % of the database's maximum, or below the clock offset budget if it has none."""
     require(judge_clock_offsets(plan, facts.database))

@@ -7,17 +7,14 @@ from analysis.formation.placement import judge_counts, judge_spread, judge_zone_
 
 @pytest.mark.requirement("DB-FORM-013")
 def test_no_range_lacks_replicas(facts, require):
-    """In steady state no range lacks replicas or is unavailable."""
     require(judge_counts(facts.database))
 
 
 @pytest.mark.requirement("DB-FORM-014")
 def test_replicas_are_spread_over_the_regions(plan, facts, require):
-    """All data has replicas in three regions (all, if fewer), and can lose any one unless its goal is zone."""
     require(judge_spread(plan, facts.database))
 
 
 @pytest.mark.requirement("DB-SURV-012")
 def test_databases_that_cannot_lose_a_region_are_reported(plan, facts, require):
-    """Every database declared to survive a region has that goal, or has none and is placed so that it does."""
     require(judge_zone_goals(plan, facts.database))

@@ -8,7 +8,6 @@ from analysis.mtu.encapsulation import judge_encapsulated, judge_no_bare_pods, j
 @pytest.mark.requirement("NET-MTU-004")
 @pytest.mark.needs("node-probes", "packet-capture")
 def test_packets_between_clusters_are_encapsulated(plan, facts, evidence, require):
-    """Captured probes between clusters are encapsulated as planned, with node addresses in the outer header."""
     for name, content in pcap_files(facts.wire.captures).items():
         evidence.data(name, content)
     require(judge_encapsulated(plan, facts.inventory, facts.wire))
@@ -17,12 +16,10 @@ def test_packets_between_clusters_are_encapsulated(plan, facts, evidence, requir
 @pytest.mark.requirement("NET-MTU-005")
 @pytest.mark.needs("node-probes", "packet-capture")
 def test_no_pod_address_is_outside(plan, facts, require):
-    """Where encapsulation is planned, no captured packet has a pod address in its outer header."""
     require(judge_no_bare_pods(plan, facts.addressing, facts.wire))
 
 
 @pytest.mark.requirement("NET-MTU-009")
 @pytest.mark.needs("node-probes", "outside")
 def test_strangers_are_refused(plan, facts, require):
-    """Tunnel packets from the outside host reach no pod."""
     require(judge_strangers_refused(plan, facts.wire, facts.underlay))

@@ -16,48 +16,40 @@ from analysis.mtu.path_mtu import (
 
 @pytest.mark.requirement("NET-MTU-001")
 def test_pods_leave_room_for_the_header(plan, facts, require):
-    """The pod MTU plus the encapsulation header fits the declared path MTU and every measured one."""
     require(judge_room_for_header(plan, facts.mtu))
 
 
 @pytest.mark.requirement("NET-MTU-002")
 def test_the_pod_mtu_is_what_passes(plan, facts, require):
-    """A packet of exactly the pod MTU crosses every pair of regions, and one byte more is refused with a reason."""
     require(judge_exact_size(plan, facts.mtu))
 
 
 @pytest.mark.requirement("NET-MTU-003")
 def test_bulk_transfers_do_not_stall(plan, facts, require):
-    """A bulk transfer between any two regions finishes in both directions, with no stall over the budget."""
     require(judge_bulk_transfers(plan, facts.mtu))
 
 
 @pytest.mark.requirement("NET-MTU-006")
 def test_clusters_encapsulate_alike(plan, facts, require):
-    """All clusters use the planned encapsulation, in the same mode."""
     require(judge_same_encapsulation(plan, facts.inventory, facts.addressing, facts.components))
 
 
 @pytest.mark.requirement("NET-MTU-007")
 def test_nothing_relies_on_ipip_where_it_is_dropped(plan, facts, require):
-    """IP-in-IP is not used where the cloud drops it."""
     require(judge_no_ipip(plan, facts.inventory, facts.addressing, facts.components))
 
 
 @pytest.mark.requirement("NET-MTU-008")
 def test_pods_have_one_mtu(plan, facts, require):
-    """Newly started pods have the same MTU in all clusters."""
     require(judge_equal_mtu(plan, facts.inventory, facts.mtu))
 
 
 @pytest.mark.requirement("NET-MTU-010")
 @pytest.mark.needs("database")
 def test_large_rows_cross_between_regions(plan, facts, require):
-    """A large row written in each region is read intact in another."""
     require(judge_large_rows(plan, facts.database))
 
 
 @pytest.mark.requirement("NET-MTU-011")
 def test_flannel_is_gone(plan, facts, require):
-    """No device, pod, annotation or k3s setting of Flannel is left on any node."""
     require(judge_no_flannel(plan, facts.inventory, facts.forwarding))

@@ -16,35 +16,29 @@ pytestmark = pytest.mark.needs("policy")
 
 @pytest.mark.requirement("NET-POL-001")
 def test_without_policy_every_port_is_open(plan, facts, require):
-    """Pods without a role reach each other between clusters on the probed TCP and UDP ports."""
     require(judge_baseline(plan, facts.policies, facts.enforcement))
 
 
 @pytest.mark.requirement("NET-POL-005")
 def test_database_pods_reach_each_other_on_the_sql_port(plan, facts, require):
-    """Database pods reach each other between regions on the declared SQL and RPC ports."""
     require(judge_database_ports(plan, facts.policies, facts.enforcement))
 
 
 @pytest.mark.requirement("NET-POL-006")
 def test_database_pods_reach_each_other_on_the_console_port(plan, facts, require):
-    """Database pods reach each other between regions on the declared HTTP port."""
     require(judge_console_port(plan, facts.policies, facts.enforcement))
 
 
 @pytest.mark.requirement("NET-POL-008")
 def test_database_traffic_inside_a_region_is_allowed(plan, facts, require):
-    """Database pods of one region reach each other on the declared ports."""
     require(judge_inside_regions(plan, facts.policies, facts.enforcement))
 
 
 @pytest.mark.requirement("NET-POL-009")
 def test_database_pods_can_ask_dns(plan, facts, require):
-    """Database pods can still ask their cluster's DNS, over UDP and TCP."""
     require(judge_dns(plan, facts.policies, facts.enforcement))
 
 
 @pytest.mark.requirement("NET-POL-012")
 def test_declared_clients_reach_sql(plan, facts, require):
-    """Every declared client role reaches the database on its declared ports."""
     require(judge_clients(plan, facts.policies, facts.enforcement))

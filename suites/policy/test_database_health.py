@@ -9,11 +9,9 @@ pytestmark = pytest.mark.needs("policy", "database")
 
 @pytest.mark.requirement("NET-POL-010")
 def test_readiness_probes_pass(plan, facts, require):
-    """Readiness probes pass under the policy."""
     require(judge_readiness(plan, facts.enforcement, facts.workloads, facts.database))
 
 
 @pytest.mark.requirement("NET-POL-021")
 def test_the_database_stays_formed(plan, facts, require):
-    """Under the policy all database nodes are live and connected, and regions read each other's writes."""
     require(judge_formation(plan, facts.enforcement, facts.database))

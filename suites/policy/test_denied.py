@@ -11,24 +11,20 @@ pytestmark = pytest.mark.needs("policy")
 
 @pytest.mark.requirement("NET-POL-007")
 def test_other_ports_are_blocked(plan, facts, evidence, require):
-    """Between database pods, ingress and egress policy each allow only the declared ports."""
     evidence.text("openings.md", openings_table(plan, facts.policies, facts.enforcement))
     require(judge_other_ports(plan, facts.policies, facts.enforcement))
 
 
 @pytest.mark.requirement("NET-POL-011")
 def test_strangers_do_not_reach_the_database(plan, facts, require):
-    """Ingress to database pods is limited to the declared roles and ports, and to the pod's own node."""
     require(judge_strangers(plan, facts.policies, facts.enforcement))
 
 
 @pytest.mark.requirement("NET-POL-013")
 def test_database_pods_reach_nobody_else(plan, facts, require):
-    """Egress from database pods is limited to the declared roles and ports, and to cluster DNS."""
     require(judge_destinations(plan, facts.policies, facts.enforcement))
 
 
 @pytest.mark.requirement("NET-POL-015")
 def test_new_connections_are_what_policy_is_judged_by(plan, facts, require):
-    """Policy applies to new connections to a pod that is labelled later or recreated."""
     require(judge_new_connections(plan, facts.policies, facts.enforcement))

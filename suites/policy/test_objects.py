@@ -13,60 +13,51 @@ from analysis.policy.judges.self_test import judge_sample
 
 @pytest.mark.requirement("NET-POL-002")
 def test_database_pods_carry_their_regions_label(plan, facts, require):
-    """Database pods carry their region's label from the pod template on."""
     require(judge_labels(plan, facts.policies))
 
 
 @pytest.mark.requirement("NET-POL-003")
 @pytest.mark.needs("policy")
 def test_no_selector_is_impossible(plan, facts, require):
-    """No evaluated policy or rule is void because its selectors contradict themselves."""
     require(judge_satisfiable(plan, facts.policies))
 
 
 @pytest.mark.requirement("NET-POL-004")
 @pytest.mark.needs("policy")
 def test_every_selector_matches_something(plan, facts, require):
-    """No evaluated policy or rule with satisfiable selectors lacks a matching endpoint, set or declared role."""
     require(judge_matching(plan, facts.policies))
 
 
 @pytest.mark.requirement("NET-POL-014")
 @pytest.mark.needs("policy")
 def test_every_cluster_has_its_policy(plan, facts, require):
-    """Every cluster has ingress and egress policy that selects its region's database labels."""
     require(judge_present(plan, facts.policies))
 
 
 @pytest.mark.requirement("NET-POL-016")
 @pytest.mark.needs("policy")
 def test_remote_endpoints_are_known(plan, facts, require):
-    """Each cluster's policy engine knows the database pods of the other clusters."""
     require(judge_remote_endpoints(plan, facts.policies))
 
 
 @pytest.mark.requirement("NET-POL-018")
 def test_the_published_sample_is_recognised(require):
-    """The published sample policy is recognised as one that isolates everything."""
     require(judge_sample())
 
 
 @pytest.mark.requirement("NET-POL-019")
 @pytest.mark.needs("policy")
 def test_selectors_name_their_cluster(plan, facts, require):
-    """Peer selectors in the database's Cilium policies state their cluster scope explicitly."""
     require(judge_clusters_named(plan, facts.policies))
 
 
 @pytest.mark.requirement("NET-POL-020")
 @pytest.mark.needs("policy")
 def test_selectors_name_their_namespace(plan, facts, require):
-    """Peer selectors in the database's Cilium policies state their namespace scope explicitly."""
     require(judge_namespaces_named(plan, facts.policies))
 
 
 @pytest.mark.requirement("NET-POL-022")
 @pytest.mark.needs("policy")
 def test_the_api_accepts_the_objects_whole(facts, require):
-    """The API accepts each policy of a supported kind in a dry run, without dropping any field."""
     require(judge_admission(facts.policies))

@@ -9,6 +9,5 @@ from analysis.policy.judges.removal import judge_removal
 @pytest.mark.needs("policy", "disruption")
 @pytest.mark.disruptive
 def test_deleting_a_policy_opens_what_it_denied(plan, facts, policy_removal, evidence, require):
-    """Connections that a temporary NetworkPolicy denies to test pods succeed once it is deleted."""
     evidence.json("connections.json", policy_removal)
     require(judge_removal(plan, facts.policies, policy_removal))

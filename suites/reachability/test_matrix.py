@@ -15,48 +15,40 @@ from analysis.routing.native import judge_hop_count
 
 @pytest.mark.requirement("NET-POD-001")
 def test_pods_answer_pings_across_clusters(plan, facts, require):
-    """Probe pods of different clusters answer each other's ICMP echo requests, in both directions."""
     require(judge_between_clusters(plan, facts.reachability, ProbeProtocol.ICMP))
 
 
 @pytest.mark.requirement("NET-POD-002")
 def test_pods_connect_across_clusters(plan, facts, require):
-    """Probe pods of different clusters reach each other over TCP, in both directions."""
     require(judge_between_clusters(plan, facts.reachability, ProbeProtocol.TCP))
 
 
 @pytest.mark.requirement("NET-POD-003")
 def test_datagrams_cross_clusters(plan, facts, require):
-    """Probe pods of different clusters reach each other over UDP, in both directions."""
     require(judge_between_clusters(plan, facts.reachability, ProbeProtocol.UDP))
 
 
 @pytest.mark.requirement("NET-POD-004")
 def test_source_addresses_survive(facts, require):
-    """A pod in another cluster sees the sender's own pod address."""
     require(judge_source_preserved(facts.inventory, facts.reachability))
 
 
 @pytest.mark.requirement("NET-POD-005")
 def test_every_pair_of_nodes_is_connected(plan, facts, require):
-    """Probe pods on any two nodes of different clusters reach each other by at least one protocol."""
     require(judge_node_pairs(plan, facts.inventory, facts.reachability))
 
 
 @pytest.mark.requirement("NET-POD-006")
 def test_pods_reach_each_other_inside_clusters(plan, facts, require):
-    """Probe pods on different nodes of one cluster reach each other."""
     require(judge_inside_clusters(plan, facts.reachability))
 
 
 @pytest.mark.requirement("NET-POD-007")
 def test_no_gateway_is_on_the_way(plan, facts, require):
-    """Pod traffic between clusters takes no more hops than the tunnel or, if routed natively, the underlay."""
     require(judge_straight_way(plan, facts.reachability))
 
 
 @pytest.mark.needs("native-routing", "node-probes")
 @pytest.mark.requirement("NET-POD-007")
 def test_pod_traffic_takes_the_path_of_node_traffic(facts, require):
-    """Pod traffic between clusters takes no more hops than the tunnel or, if routed natively, the underlay."""
     require(judge_hop_count(facts.reachability, facts.underlay))

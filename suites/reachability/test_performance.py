@@ -7,11 +7,9 @@ from analysis.reachability.paths import judge_round_trips, judge_throughput
 
 @pytest.mark.requirement("NET-POD-012")
 def test_round_trips_cost_little_more(plan, facts, require):
-    """Median pod latency between regions exceeds node latency by at most the rtt_overhead budget."""
     require(judge_round_trips(plan, facts.quality))
 
 
 @pytest.mark.requirement("NET-POD-013")
 def test_throughput_keeps_its_share(plan, facts, require):
-    """Pods of two regions get at least the planned share of the throughput between their nodes."""
     require(judge_throughput(plan, facts.quality))

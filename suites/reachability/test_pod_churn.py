@@ -10,7 +10,6 @@ NEWCOMERS = 3
 
 @pytest.mark.requirement("NET-POD-010")
 def test_new_pods_are_reachable_soon(plan, churn, evidence, require):
-    """A new pod is reachable from every other cluster within the pod_ready budget."""
     budget = plan.budgets.pod_ready
     for region in plan.regions:
         neighbour = churn.standing(on_host=False, inside=region.name)[-1]
@@ -33,7 +32,6 @@ def test_new_pods_are_reachable_soon(plan, churn, evidence, require):
 @pytest.mark.alone  # a pod of another check could be given the address that is to fall silent
 @pytest.mark.requirement("NET-POD-011")
 def test_addresses_follow_their_pods(plan, churn, evidence, require):
-    """A deleted pod's address stops answering and, if reassigned during the check, leads to the new pod."""
     region, budget = plan.regions[0], plan.budgets.pod_ready
     neighbour = churn.standing(on_host=False, inside=region.name)[-1]
     observers = churn.lookouts(outside=region.name)

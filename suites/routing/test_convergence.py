@@ -21,7 +21,6 @@ BOOKKEEPING = timedelta(seconds=5)
 @pytest.mark.needs("bgp")
 @pytest.mark.requirement("NET-ROUTE-017")
 def test_routes_come_and_go_everywhere_in_time(plan, facts, churn, evidence, require):
-    """Other clusters learn a new pod route or address, and its removal, within the convergence budget."""
     region, budget = plan.regions[0], plan.budgets.convergence
     observers = churn.standing(on_host=True, outside=region.name)
     addressing = churn.addressing()
@@ -82,7 +81,6 @@ def claim_and_release(churn, host, block, observers, budget):
 @pytest.mark.needs("tunnel-map")
 @pytest.mark.requirement("NET-ROUTE-017")
 def test_addresses_come_and_go_everywhere_in_time(plan, churn, evidence, require):
-    """Other clusters learn a new pod route or address, and its removal, within the convergence budget."""
     region, budget = plan.regions[0], plan.budgets.convergence
     neighbour = churn.standing(on_host=False, inside=region.name)[-1]
     observers = churn.standing(on_host=False, outside=region.name)
@@ -109,7 +107,6 @@ def test_addresses_come_and_go_everywhere_in_time(plan, churn, evidence, require
 @pytest.mark.disruptive
 @pytest.mark.requirement("NET-ROUTE-017")
 def test_a_drained_node_stays_in_the_mesh(plan, churn, drain, evidence, require):
-    """Other clusters learn a new pod route or address, and its removal, within the convergence budget."""
     budget = plan.budgets.convergence
     promise = (
         f"a pod evicted from a drained node falls silent within {budget.total_seconds():g} s, and one elsewhere in its "
@@ -153,7 +150,6 @@ def drain_and_give_back(churn, drain, region, node, observers, budget):
 @pytest.mark.disruptive
 @pytest.mark.requirement("NET-ROUTE-021")
 def test_routes_come_back_after_the_agent_restarts(plan, facts, churn, evidence, require):
-    """Routes come back by themselves after the routing agent of a node restarts."""
     region, budget = plan.regions[0], plan.budgets.convergence
     host = churn.standing(on_host=True, inside=region.name)[-1]
     observers = churn.standing(on_host=True, outside=region.name)

@@ -8,32 +8,27 @@ from analysis.routing.ip_pools import judge_masquerading, judge_outgoing_nat, ju
 
 @pytest.mark.requirement("NET-ROUTE-013")
 def test_remote_ranges_are_disabled_pools(plan, facts, require):
-    """Every remote pod or routed service CIDR is a disabled pool without SNAT, encapsulated as at its origin."""
     require(judge_remote_pools(plan, facts.addressing))
 
 
 @pytest.mark.requirement("NET-ROUTE-014")
 def test_only_the_own_pool_masquerades(plan, facts, require):
-    """The CNI applies SNAT to no remote pool, and not towards pods of another cluster."""
     require(judge_outgoing_nat(plan, facts.addressing))
 
 
 @pytest.mark.needs("tunnel-map")
 @pytest.mark.requirement("NET-ROUTE-014")
 def test_traffic_between_clusters_is_not_masqueraded(plan, facts, require):
-    """The CNI applies SNAT to no remote pool, and not towards pods of another cluster."""
     require(judge_masquerading(plan, facts.components, facts.reachability))
 
 
 @pytest.mark.needs("bgp")
 @pytest.mark.requirement("NET-ROUTE-015")
 def test_tunnels_are_accepted_from_remote_nodes_only(plan, facts, require):
-    """The CNI's tunnel peers cover every other region and lie in the planned node subnets."""
     require(judge_tunnel_sources(plan, facts.inventory, facts.configuration, facts.forwarding))
 
 
 @pytest.mark.needs("native-routing")
 @pytest.mark.requirement("NET-ROUTE-014")
 def test_natively_routed_traffic_is_not_masqueraded(facts, require):
-    """The CNI applies SNAT to no remote pool, and not towards pods of another cluster."""
     require(judge_source_preserved(facts.inventory, facts.reachability))

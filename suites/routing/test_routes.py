@@ -14,36 +14,30 @@ from analysis.underlay.vpc import judge_pod_cidr_routes
 
 @pytest.mark.requirement("NET-ROUTE-008")
 def test_nodes_have_routes_to_all_remote_blocks(plan, facts, require):
-    """Every node has a route to every block that a node of another cluster owns in its pod CIDR."""
     require(judge_remote_routes(plan, facts.inventory, facts.addressing, facts.forwarding, facts.routing))
 
 
 @pytest.mark.requirement("NET-ROUTE-009")
 def test_next_hop_is_the_owner_of_the_block(plan, facts, require):
-    """The next hop of a remote pod route is the node that owns the block or hosts the address."""
     require(judge_next_hops(plan, facts.inventory, facts.addressing, facts.forwarding, facts.routing))
 
 
 @pytest.mark.requirement("NET-ROUTE-010")
 def test_remote_routes_use_the_tunnel(plan, facts, require):
-    """Routes to remote blocks leave through the tunnel device."""
     require(judge_tunnel_devices(plan, facts.inventory, facts.addressing, facts.forwarding))
 
 
 @pytest.mark.requirement("NET-ROUTE-011")
 def test_nodes_have_routes_to_remote_services(plan, facts, require):
-    """Nodes have routes to all remote service CIDRs if services are routed, and to none otherwise."""
     require(judge_service_routes(plan, facts.inventory, facts.configuration, facts.forwarding, facts.routing))
 
 
 @pytest.mark.requirement("NET-ROUTE-012")
 def test_own_services_are_not_taken_from_bgp(plan, facts, require):
-    """No node installs its own cluster's service range from BGP."""
     require(judge_own_services_kept_out(plan, facts.inventory, facts.forwarding))
 
 
 @pytest.mark.needs("native-routing", "cloud-network")
 @pytest.mark.requirement("NET-ROUTE-009")
 def test_the_vpc_routes_each_pod_cidr_to_its_node(plan, facts, require):
-    """The next hop of a remote pod route is the node that owns the block or hosts the address."""
     require(judge_pod_cidr_routes(plan, facts.inventory, facts.addressing, facts.networks))

@@ -8,18 +8,15 @@ from analysis.control_plane.sync import judge_known_identities, judge_known_node
 @pytest.mark.needs("tunnel-map")
 @pytest.mark.requirement("NET-ROUTE-015")
 def test_tunnels_lead_to_remote_nodes_only(plan, facts, require):
-    """The CNI's tunnel peers cover every other region and lie in the planned node subnets."""
     require(judge_tunnel_peers(plan, facts.inventory, facts.federation))
 
 
 @pytest.mark.requirement("NET-ROUTE-019")
 def test_agents_know_all_nodes(plan, facts, require):
-    """Every agent knows every node of the other clusters."""
     require(judge_known_nodes(plan, facts.inventory, facts.addressing, facts.federation))
 
 
 @pytest.mark.needs("tunnel-map")
 @pytest.mark.requirement("NET-ROUTE-020")
 def test_agents_know_identities_of_all_clusters(plan, facts, require):
-    """Identities of the other clusters are known, with the name of their cluster."""
     require(judge_known_identities(plan, facts.inventory, facts.federation))

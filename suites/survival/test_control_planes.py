@@ -9,11 +9,9 @@ pytestmark = pytest.mark.disruptive
 
 @pytest.mark.requirement("DB-SURV-008")
 def test_loss_of_a_kubernetes_control_plane_goes_unnoticed(plan, outages, require):
-    """While one Kubernetes control plane is down, SQL sessions in the other regions neither break nor stall."""
     require(judge_control_plane(plan, outages))
 
 
 @pytest.mark.requirement("DB-SURV-009")
 def test_a_restart_of_routing_control_goes_unnoticed(plan, outages, require):
-    """While one region's routing control plane restarts, SQL sessions neither break nor stall."""
     require(judge_routing(plan, outages))

@@ -10,23 +10,19 @@ pytestmark = pytest.mark.disruptive
 
 @pytest.mark.requirement("DB-SURV-004")
 def test_regions_rejoin_by_themselves(plan, outages, require):
-    """After each outage of a region, the database is fully replicated again within the rejoin budget."""
     require(judge_rejoin(plan, outages))
 
 
 @pytest.mark.requirement("DB-SURV-005")
 def test_no_acknowledged_write_is_lost(plan, outages, require):
-    """No write that was acknowledged to the test clients is lost in any outage (RPO 0)."""
     require(judge_nothing_lost(plan, outages))
 
 
 @pytest.mark.requirement("DB-SURV-010")
 def test_healthy_regions_do_not_restart(plan, outages, require):
-    """Database nodes of healthy regions do not restart while another region is out."""
     require(judge_no_restarts(plan, outages))
 
 
 @pytest.mark.requirement("DB-SURV-013")
 def test_pods_end_cleanly(plan, outages, require):
-    """The database pod that receives SIGTERM exits with code 0 within its grace period."""
     require(judge_shutdown(plan, outages))

@@ -9,19 +9,16 @@ from analysis.underlay.nodes import judge_administration, judge_closed_to_the_in
 @pytest.mark.may_need("node-shell")
 @pytest.mark.requirement("NET-UNDR-012")
 def test_the_operator_gets_in(plan, facts, require):
-    """The operator can open SSH and the Kubernetes API of every region."""
     require(judge_administration(plan, facts.underlay))
 
 
 @pytest.mark.requirement("NET-UNDR-014")
 @pytest.mark.needs("outside")
 def test_nobody_else_gets_in(facts, require):
-    """Tunnel, BGP, etcd and database ports stay closed to the internet."""
     require(judge_closed_to_the_internet(facts.underlay, facts.networks))
 
 
 @pytest.mark.requirement("NET-UNDR-014")
 @pytest.mark.needs("node-probes", "outside", "packet-capture")
 def test_no_stranger_gets_to_a_tunnel(plan, facts, require):
-    """Tunnel, BGP, etcd and database ports stay closed to the internet."""
     require(judge_tunnels_closed(plan, facts.wire, facts.underlay))

@@ -9,7 +9,6 @@ from analysis.underlay.nodes import judge_peering_lost
 @pytest.mark.disruptive
 @pytest.mark.requirement("NET-UNDR-008")
 def test_a_lost_peering_cuts_its_own_pair_only(plan, peerings, evidence, require):
-    """Removing the peering of the first two regions cuts that pair on the underlay and no other pair."""
     if not peerings.can_be_lost:
         reason = "needs a lab: this provider cannot remove a peering"
         require(not_tested("a pair of regions without its peering is cut, and no other pair", reason, opt_in=True))

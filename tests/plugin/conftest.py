@@ -11,27 +11,33 @@ from typing import Any
 import jinja2  # noqa: F401 - a run in this process forgets what it imported: these two are dear
 import pydantic  # noqa: F401
 import pytest
+import yaml
+
+from tests.catalogue_files import write_catalogue
 
 PROJECT = Path(__file__).parents[2]
 
 CATALOGUE = """
-NET-ADDR:
+addressing:
+  area: NET-ADDR
   name: Addressing plan
   requirements:
-    NET-ADDR-001: {title: Networks do not overlap., severity: blocker}
-    NET-ADDR-002: {title: Subnets are inside., severity: critical}
-    NET-ADDR-003: {title: Pod ranges do not overlap., severity: blocker}
-NET-ROUTE:
+    NET-ADDR-001: {title: Networks do not overlap., severity: blocker, layer: addressing}
+    NET-ADDR-002: {title: Subnets are inside., severity: critical, layer: addressing, causes: [NET-POD-001]}
+    NET-ADDR-003: {title: Pod ranges do not overlap., severity: blocker, layer: addressing}
+routing:
+  area: NET-ROUTE
   name: Route exchange
   requirements:
-    NET-ROUTE-005: {title: Sessions are up., severity: critical, needs: [bgp]}
-    NET-ROUTE-008: {title: Every block has a route., severity: critical}
-    NET-ROUTE-021: {title: Routes come back., severity: normal, needs: [disruption]}
-NET-POD:
+    NET-ROUTE-005: {title: Sessions are up., severity: critical, needs: [bgp], layer: session}
+    NET-ROUTE-008: {title: Every block has a route., severity: critical, layer: fib}
+    NET-ROUTE-021: {title: Routes come back., severity: normal, needs: [disruption], layer: session}
+reachability:
+  area: NET-POD
   name: Reachability
   requirements:
-    NET-POD-001: {title: Pods answer., severity: blocker}
-    NET-POD-013: {title: Throughput is fair., severity: minor, level: should}
+    NET-POD-001: {title: Pods answer., severity: blocker, layer: policy}
+    NET-POD-013: {title: Throughput is fair., severity: minor, level: should, layer: encapsulation}
 """
 
 CONFTEST = """
@@ -127,8 +133,7 @@ def project(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> Proje
     settings = (PROJECT / "pytest.ini").read_text(encoding="utf-8")
     pytester.makefile(".ini", pytest=settings.replace("testpaths = suites", "testpaths = suites/*/"))
     shutil.copytree(PROJECT / "reports" / "templates", pytester.path / "reports" / "templates")
-    (pytester.path / "suites").mkdir()
-    (pytester.path / "suites" / "requirements.yaml").write_text(CATALOGUE, encoding="utf-8")
+    write_catalogue(pytester.path / "suites", yaml.safe_load(CATALOGUE))
     made = Project(pytester, pytester.path / "events.log")
     made.settings()
     return made

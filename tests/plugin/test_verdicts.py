@@ -62,7 +62,7 @@ def test_every_verdict_has_its_row(project):
         "title": project.row("NET-ADDR-002")["title"],
         "observed": project.row("NET-ADDR-002")["reason"],
         "where": ["us-east-1/node-0", "us-east-1/node-1", "us-east-1/node-2"],
-        "remedy": "",
+        "remedy": "Repair it.",
         "explains": ["NET-POD-001"],
     }
     assert project.compliance["contradictions"] == []
@@ -251,7 +251,8 @@ def test_met(plan, require):
     project.run()
     [result] = (project.folder / "allure-results").glob("*-result.json")
     page = json.loads(result.read_text())["descriptionHtml"]
-    for told in ("No two &lt;ranges&gt; overlap.", "two things are right", "all 2 things are as planned"):
+    assert "Networks do not overlap. No two &lt;ranges&gt; overlap." in page
+    for told in ("two things are right", "all 2 things are as planned"):
         assert told in page
     assert "requirements.met=1\nrequirements.not-covered=7\n" in result.with_name("environment.properties").read_text()
 

@@ -4,10 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.diagnosis.root_cause import BREAKS, Violation, follows_from, locate
+from analysis.core.catalogue import load_catalogue
+from analysis.diagnosis.root_cause import follows_from, locate
 from tests.cases.real_calico.captured_mesh import DESIGNED, REGIONS
+from tests.unit.analysis.diagnosis.test_root_cause import violation
 from tests.unit.analysis.judges import verdicts
-from tests.unit.analysis.test_suites_cover_catalogue import catalogue
 from tests.unit.analysis.world import network
 
 
@@ -25,19 +26,19 @@ from tests.unit.analysis.world import network
     ],
 )
 def test_a_lower_layer_alone_is_no_cause(effect, unrelated, related):
-    causes = [Violation(unrelated), Violation(related)]
-    assert follows_from(Violation(effect), [*causes, Violation(effect)]) == (related,)
-    assert follows_from(Violation(effect), causes) == (related,), "nor of an inconclusive verdict"
+    causes = [violation(unrelated), violation(related)]
+    assert follows_from(violation(effect), [*causes, violation(effect)]) == (related,)
+    assert follows_from(violation(effect), causes) == (related,), "nor of an inconclusive verdict"
 
 
 @pytest.mark.parametrize("effect", ["NET-DNS-014", "NET-POL-007", "SEC-TLS-001", "NET-MTU-008"])
 @pytest.mark.parametrize("other", ["NET-POD-012", "NET-ROUTE-008", "NET-UNDR-006"])
 def test_placement_and_configuration_follow_from_no_fault_of_the_network(effect, other):
-    assert follows_from(Violation(effect), [Violation(other), Violation(effect)]) == ()
+    assert follows_from(violation(effect), [violation(other), violation(effect)]) == ()
 
 
 def test_what_lost_probes_leave_unmeasured_follows_from_their_loss():
-    assert follows_from(Violation("NET-POD-007"), [Violation("NET-POD-001")]) == ("NET-POD-001",)
+    assert follows_from(violation("NET-POD-007"), [violation("NET-POD-001")]) == ("NET-POD-001",)
 
 
 @pytest.mark.parametrize(
@@ -53,13 +54,9 @@ def test_what_lost_probes_leave_unmeasured_follows_from_their_loss():
     ],
 )
 def test_a_broken_path_follows_from_a_route_between_the_same_objects(route, pods, linked):
-    cause = locate("NET-ROUTE-008", None, [route], REGIONS, set("abcd"))
-    effect = locate("NET-POD-001", None, [pods], REGIONS, set("abcd"))
+    cause = locate(load_catalogue().get("NET-ROUTE-008"), None, [route], REGIONS, set("abcd"))
+    effect = locate(load_catalogue().get("NET-POD-001"), None, [pods], REGIONS, set("abcd"))
     assert bool(follows_from(effect, [cause, effect])) is linked
-
-
-def test_causal_links_name_known_requirements():
-    assert set(BREAKS).union(*BREAKS.values()) <= {requirement.id for requirement in catalogue().requirements}
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,7 @@ from datetime import date
 
 from analysis.addressing import allocation
 from analysis.control_plane import datastore, global_services, health, remote_clusters, sync
+from analysis.core.catalogue import load_catalogue
 from analysis.core.plan import Cni
 from analysis.core.verdict import Outcome, Verdict
 from analysis.core.waivers import apply_waivers
@@ -135,7 +136,5 @@ def having(outcome: Outcome, told: Mapping[str, Verdict]) -> set[str]:
 def verdicts(world: World) -> dict[str, Verdict]:
     """What every judge that is for that world says of it, after the waivers of its plan."""
     judges = JUDGES if world.plan.cni is Cni.CALICO_BGP else CILIUM_JUDGES
-    return {
-        requirement: apply_waivers(requirement, judge(world), world.plan.waivers, date.min)[0]
-        for requirement, judge in judges.items()
-    }
+    judged = {name: load_catalogue().get(name).with_remedy(judge(world)) for name, judge in judges.items()}
+    return {name: apply_waivers(name, verdict, world.plan.waivers, date.min)[0] for name, verdict in judged.items()}

@@ -6,18 +6,13 @@ import ast
 from pathlib import Path
 
 import pytest
-import yaml
 
-from analysis.core.catalogue import parse_catalogue
+from analysis.core.catalogue import load_catalogue
 from analysis.core.fleet import Capability, Fleet
 from lab.profiles import PROFILES
 from lab.topology import TOPOLOGIES
 
 SUITES = Path(__file__).parents[3] / "suites"
-
-
-def catalogue():
-    return parse_catalogue(yaml.safe_load((SUITES / "requirements.yaml").read_text()))
 
 
 def checks():
@@ -34,22 +29,22 @@ def checks():
 
 
 def test_every_check_speaks_of_one_known_requirement():
-    known = {requirement.id for requirement in catalogue().requirements}
+    known = {requirement.id for requirement in load_catalogue().requirements}
     for name, _, marks, _ in checks():
         assert len(marks) == 1, name
         assert marks[0] in known, name
 
 
-def test_every_check_promises_what_the_catalogue_says():
-    titles = {requirement.id: requirement.title for requirement in catalogue().requirements}
+def test_no_check_repeats_its_title():
+    titles = {requirement.id: requirement.title for requirement in load_catalogue().requirements}
     for name, docstring, (requirement,), _ in checks():
-        assert docstring == titles[requirement], name
+        assert titles[requirement] not in (docstring or ""), name
 
 
 @pytest.mark.parametrize("profile", ["aws-calico", "azure-cilium", "kubeadm"])
 def test_every_requirement_has_a_check_wherever_it_applies(profile):
     fleet = Fleet(TOPOLOGIES[profile]("lab").plan, "lab", (), PROFILES[profile].capabilities | {Capability.DATABASE})
-    known = catalogue()
+    known = load_catalogue()
     checked = {
         name for _, _, (name,), needs in checks() if not known.get(name).unavailable(fleet, map(Capability, needs))
     }

@@ -2,42 +2,37 @@
 
 from __future__ import annotations
 
-from collections import Counter
+import re
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
-import yaml
 
-from analysis.core.catalogue import CatalogueError, Level, parse_catalogue
+from analysis.core.catalogue import CatalogueError, Level, load_catalogue
 from analysis.core.fleet import ABSENT_BY_DESIGN, ENABLED_BY, Capability, Fleet
-from analysis.core.verdict import Outcome
+from analysis.core.verdict import Outcome, Verdict
 from lab.topology import aws_calico
+from tests.catalogue_files import write_catalogue
 
-CATALOGUE_FILE = Path(__file__).parents[4] / "suites" / "requirements.yaml"
+SUITES = Path(__file__).parents[4] / "suites"
 
 
 @pytest.fixture(scope="module")
 def catalogue():
-    return parse_catalogue(yaml.safe_load(CATALOGUE_FILE.read_text()))
+    return load_catalogue()
 
 
 def test_every_requirement_is_there_once(catalogue):
-    assert len(catalogue.requirements) == 191
-    assert len({requirement.id for requirement in catalogue.requirements}) == 191
-    assert Counter(requirement.area for requirement in catalogue.requirements) == {
-        "NET-ADDR": 13,
-        "NET-UNDR": 20,
-        "NET-ROUTE": 21,
-        "NET-POD": 14,
-        "NET-MTU": 11,
-        "NET-DNS": 19,
-        "DB-FORM": 23,
-        "DB-SURV": 14,
-        "NET-POL": 22,
-        "SEC-TLS": 15,
-        "MESH-CP": 19,
-    }
+    """YAML keeps only the last of two equal keys."""
+    text = "".join(path.read_text() for path in SUITES.glob("*/requirements.yaml"))
+    assert sorted(re.findall(r"^  ([A-Z-]+\d+):", text, re.M)) == sorted({item.id for item in catalogue.requirements})
+
+
+def test_every_failure_mode_has_a_symptom_and_a_cause(catalogue):
+    modes = catalogue.failure_modes
+    caused = {name for item in catalogue.requirements for name in (*item.causes, *item.explains)}
+    assert set(modes) <= caused.union(*(mode.implies for mode in modes.values()))
+    assert set(modes) <= {name for item in catalogue.requirements for name in item.symptom_of}
 
 
 def test_numbers_run_on_without_holes(catalogue):
@@ -91,7 +86,7 @@ def test_a_missing_section_or_flag_is_not_tested(catalogue, requirement, fleet, 
 
 def test_workloads_and_certificates_are_judged_without_a_login(catalogue):
     fleet = fleet_of(Capability.DATABASE_WORKLOAD)
-    assert sum(item.unavailable(fleet) is None for item in catalogue.select(["DB-FORM", "SEC-TLS"])) == 19
+    assert sum(item.unavailable(fleet) is None for item in catalogue.select(["DB-FORM", "SEC-TLS"])) >= 19
 
 
 def test_every_capability_is_either_design_or_access():
@@ -106,7 +101,7 @@ def test_recommendations_are_told_from_obligations(catalogue):
 def test_selection_by_area_and_by_id(catalogue):
     chosen = catalogue.select(["NET-POD", "NET-ADDR-003"])
     assert [item.id for item in chosen][:2] == ["NET-ADDR-003", "NET-POD-001"]
-    assert len(chosen) == 15
+    assert list(chosen[1:]) == [item for item in catalogue.requirements if item.area == "NET-POD"]
     assert catalogue.select([]) == catalogue.requirements
 
 
@@ -117,23 +112,68 @@ def test_a_misspelt_id_gets_the_nearest_right_one(catalogue):
         catalogue.select(["NET-ROUTES"])
 
 
+def test_the_remedy_of_the_entry_is_the_default_of_a_violation_only(catalogue):
+    entry = catalogue.get("NET-ADDR-006")
+    assert "pod_cidr" in entry.with_remedy(Verdict(Outcome.VIOLATED, "", "")).remedy
+    assert entry.with_remedy(Verdict(Outcome.VIOLATED, "", "", remedy="restart web-0")).remedy == "restart web-0"
+    assert entry.with_remedy(Verdict(Outcome.INCONCLUSIVE, "", "")).remedy is None
+
+
+def load(folder, entries, implies=None, **area):
+    modes = {name: {"description": "Broken.", "implies": others} for name, others in (implies or {}).items()}
+    write_catalogue(folder, {"x": {"area": "X", "name": "X", "requirements": entries, **area}}, modes)
+    return load_catalogue(folder)
+
+
+def test_links_resolve_through_failure_modes_and_from_either_end(tmp_path):
+    entries = {
+        "X-1": {"causes": ["no-route"]},
+        "X-2": {"symptom_of": ["no-route"], "explains": ["no-dns"]},
+        "X-3": {"symptom_of": ["no-dns"], "causes": ["X-4"]},
+        "X-4": {"symptom_of": ["X-2"], "depends_on": ["X-3"]},
+    }
+    loaded = load(tmp_path, entries, {"no-route": ["no-dns"], "no-dns": []}, depends_on=["X-1"])
+    assert [(item.higher_layer_effects, item.direct_effects, item.depends_on) for item in loaded.requirements] == [
+        ({"X-2", "X-3"}, set(), ()),
+        (set(), {"X-3", "X-4"}, ("X-1",)),
+        ({"X-4"}, set(), ("X-1",)),
+        (set(), set(), ("X-1", "X-3")),
+    ]
+
+
 @pytest.mark.parametrize(
     ("entry", "complaint"),
     [
-        ({"severity": "minor"}, "NET-X-001: title is missing"),
-        ({"title": "A."}, "NET-X-001: severity is missing"),
-        ({"title": "A.", "severity": "bad"}, "NET-X-001: 'bad' is not a valid Severity"),
-        ({"title": "A.", "severity": "minor", "needs": ["magic"]}, "NET-X-001: 'magic' is not a valid Capability"),
-        ({"title": "A.", "severity": "minor", "cni": ["weave"]}, "unknown cni weave"),
-        ({"title": "A.", "severity": "minor", "sevrity": "minor"}, "unknown field sevrity"),
+        ({"title": None}, "title is missing"),
+        ({"severity": None}, "severity is missing"),
+        ({"severity": "bad"}, "severity: 'bad' is not a valid Severity"),
+        ({"needs": ["magic"]}, "needs: 'magic' is not a valid Capability"),
+        ({"cni": ["weave"]}, "cni: weave is unknown"),
+        ({"cni": "calico"}, "cni: expected a list, found 'calico'"),
+        ({"cloud": "asure"}, "cloud: asure is unknown"),
+        ({"sevrity": "minor"}, "sevrity is unknown.*did you mean 'severity'"),
+        ({"method": {"observation": "A."}}, "method: met is missing"),
+        ({"method": "A."}, "method: expected a dict"),
+        *(({link: ["X-9"]}, "X-9 is unknown") for link in ("symptom_of", "causes", "explains", "depends_on")),
     ],
 )
-def test_a_bad_entry_is_refused_with_its_id(entry, complaint):
-    with pytest.raises(CatalogueError, match=complaint):
-        parse_catalogue({"NET-X": {"name": "X", "requirements": {"NET-X-001": entry}}})
+def test_a_bad_entry_is_refused_with_its_file_and_id(tmp_path, entry, complaint):
+    with pytest.raises(CatalogueError, match=f"x/requirements.yaml: X-1: {complaint}"):
+        load(tmp_path, {"X-1": entry})
 
 
-def test_an_entry_in_the_wrong_area_is_refused():
-    entry = {"title": "A.", "severity": "minor"}
-    with pytest.raises(CatalogueError, match="NET-Y-001 stands under NET-X"):
-        parse_catalogue({"NET-X": {"name": "X", "requirements": {"NET-Y-001": entry}}})
+@pytest.mark.parametrize(("implies", "complaint"), [({"a": ["b"]}, "b is unknown"), ({"a": ["a"]}, "cycle")])
+def test_a_bad_failure_mode_is_refused(tmp_path, implies, complaint):
+    with pytest.raises(CatalogueError, match=f"catalogue.yaml: failure_modes: .*{complaint}"):
+        load(tmp_path, {}, implies)
+
+
+def test_an_entry_in_the_wrong_area_is_refused(tmp_path):
+    with pytest.raises(CatalogueError, match="Y-1: expected an id of the area X"):
+        load(tmp_path, {"Y-1": {}})
+
+
+def test_an_unlisted_area_is_refused(tmp_path):
+    write_catalogue(tmp_path, {"y": {"requirements": {}}})
+    with pytest.raises(CatalogueError, match="areas: y is missing"):
+        load(tmp_path, {})

@@ -6,21 +6,24 @@ from graphlib import TopologicalSorter
 
 import pytest
 
+from analysis.core.catalogue import load_catalogue
+from analysis.core.layer import Layer
 from analysis.core.verdict import Finding, conclude
 from analysis.diagnosis.root_cause import (
-    EXPLAINS,
-    Layer,
     RootCause,
     Violation,
     follows_from,
-    layer_of,
     regions_named,
     root_cause,
 )
 
 
+def violation(requirement: str, layer: Layer | None = None, **objects) -> Violation:
+    return Violation(load_catalogue().get(requirement), layer, **objects)
+
+
 def violated(*requirements: str) -> list[Violation]:
-    return [Violation(requirement) for requirement in requirements]
+    return [violation(requirement) for requirement in requirements]
 
 
 def named(*requirements: str) -> tuple[Layer, str] | None:
@@ -42,22 +45,14 @@ def test_the_root_cause_says_what_it_explains():
 
 def test_a_violation_may_follow_from_lower_layers_only():
     found = violated("NET-ROUTE-005", "NET-ROUTE-006", "NET-ROUTE-008", "NET-POD-001")
-    assert follows_from(Violation("NET-POD-001"), found) == ("NET-ROUTE-005", "NET-ROUTE-006", "NET-ROUTE-008")
-    assert follows_from(Violation("NET-ROUTE-008"), found) == ("NET-ROUTE-005", "NET-ROUTE-006")
-    assert follows_from(Violation("NET-ROUTE-006"), found) == ()
+    assert follows_from(violation("NET-POD-001"), found) == ("NET-ROUTE-005", "NET-ROUTE-006", "NET-ROUTE-008")
+    assert follows_from(violation("NET-ROUTE-008"), found) == ("NET-ROUTE-005", "NET-ROUTE-006")
+    assert follows_from(violation("NET-ROUTE-006"), found) == ()
 
 
 def test_hygiene_stands_beside_the_layers():
-    assert follows_from(Violation("NET-POD-014"), violated("NET-ADDR-003", "NET-POD-014")) == ()
+    assert follows_from(violation("NET-POD-014"), violated("NET-ADDR-003", "NET-POD-014")) == ()
     assert named("NET-POD-014", "NET-POD-001") == (Layer.POLICY, "NET-POD-001")
-
-
-def test_every_area_has_its_layer():
-    assert layer_of("DB-SURV-005") is Layer.SERVICE
-    assert layer_of("DB-FORM-001") is Layer.SQL
-    assert layer_of("SEC-TLS-001") is Layer.TLS
-    assert layer_of("NET-DNS-001") is Layer.DNS
-    assert layer_of("NET-UNDR-006") is Layer.UNDERLAY
 
 
 def test_what_keeps_clusters_from_being_in_session_lies_below_the_session():
@@ -69,30 +64,30 @@ def test_what_keeps_clusters_from_being_in_session_lies_below_the_session():
 
 def test_what_agents_do_not_know_explains_what_is_not_forwarded():
     found = violated("NET-ROUTE-008", "NET-ROUTE-019", "NET-POD-001", "MESH-CP-015")
-    assert named(*(one.requirement for one in found)) == (Layer.RIB, "NET-ROUTE-019")
-    assert follows_from(Violation("MESH-CP-015"), found) == ("NET-ROUTE-019", "NET-ROUTE-008")
+    assert named(*(one.requirement.id for one in found)) == (Layer.RIB, "NET-ROUTE-019")
+    assert follows_from(violation("MESH-CP-015"), found) == ("NET-ROUTE-019", "NET-ROUTE-008")
 
 
 def test_a_route_past_the_tunnel_explains_what_bgp_learns_of_it():
     bare = violated("NET-ROUTE-009", "NET-ROUTE-010", "NET-ROUTE-016", "NET-POD-001")
     cause = root_cause(bare)
     assert cause == RootCause(Layer.ENCAPSULATION, "NET-ROUTE-010", ("NET-ROUTE-009", "NET-ROUTE-016", "NET-POD-001"))
-    assert follows_from(Violation("NET-ROUTE-010"), bare) == ()
+    assert follows_from(violation("NET-ROUTE-010"), bare) == ()
 
 
 def test_a_judge_that_sees_deeper_is_believed():
-    withheld = [Violation("NET-ROUTE-008", Layer.RIB), Violation("NET-POD-001")]
+    withheld = [violation("NET-ROUTE-008", Layer.RIB), violation("NET-POD-001")]
     assert root_cause(withheld) == RootCause(Layer.RIB, "NET-ROUTE-008", ("NET-POD-001",))
 
 
 def test_a_cause_must_be_where_its_effect_is():
     east, west = frozenset({"east"}), frozenset({"west"})
     apart = [
-        Violation("NET-ADDR-011", regions=east),
-        Violation("NET-ROUTE-005", regions=west),
-        Violation("NET-POD-001", regions=west | east),
-        Violation("NET-POD-002", regions=west),
-        Violation("NET-POD-003", regions=west),
+        violation("NET-ADDR-011", regions=east),
+        violation("NET-ROUTE-005", regions=west),
+        violation("NET-POD-001", regions=west | east),
+        violation("NET-POD-002", regions=west),
+        violation("NET-POD-003", regions=west),
     ]
     cause = root_cause(apart)
     assert cause is not None
@@ -176,7 +171,7 @@ def test_what_nobody_is_kept_from_working_by_explains_nothing(beside):
     cause = root_cause(violated(beside, *UNSERVED))
     assert cause is not None
     assert cause.requirement == "DB-FORM-001"
-    assert follows_from(Violation("DB-FORM-001"), violated(beside, *UNSERVED)) == ()
+    assert follows_from(violation("DB-FORM-001"), violated(beside, *UNSERVED)) == ()
 
 
 def test_an_expired_certificate_explains_the_handshakes_that_fail():
@@ -184,7 +179,7 @@ def test_an_expired_certificate_explains_the_handshakes_that_fail():
 
 
 def test_no_two_requirements_explain_each_other():
-    TopologicalSorter(EXPLAINS).prepare()
+    TopologicalSorter({item.id: item.direct_effects for item in load_catalogue().requirements}).prepare()
 
 
 @pytest.mark.parametrize(
@@ -216,7 +211,7 @@ def test_a_broken_path_comes_before_the_policy_that_it_looks_like():
 
 def test_an_open_door_keeps_nobody_from_working():
     found = violated("NET-POL-007", "NET-POL-011", "NET-POL-013", "DB-FORM-001")
-    assert follows_from(Violation("DB-FORM-001"), found) == ()
+    assert follows_from(violation("DB-FORM-001"), found) == ()
 
 
 @pytest.mark.parametrize(
@@ -227,7 +222,7 @@ def test_what_a_mesh_has_lived_with_for_years_is_not_why_it_breaks_today(standin
     cause = root_cause(found)
     assert cause is not None
     assert cause.requirement == "NET-POD-001"
-    assert standing not in follows_from(Violation("DB-FORM-001"), found)
+    assert standing not in follows_from(violation("DB-FORM-001"), found)
 
 
 def test_a_single_violation_that_hinders_is_named_before_an_open_door():
@@ -238,26 +233,26 @@ def test_a_single_violation_that_hinders_is_named_before_an_open_door():
 
 def test_small_nodes_and_wrong_clocks_hinder_programs_and_no_packets():
     small = violated("NET-UNDR-019", "NET-POD-001", "DB-FORM-017")
-    assert follows_from(Violation("NET-POD-001"), small) == ()
-    assert "NET-UNDR-019" in follows_from(Violation("DB-FORM-017"), small)
+    assert follows_from(violation("NET-POD-001"), small) == ()
+    assert "NET-UNDR-019" in follows_from(violation("DB-FORM-017"), small)
     late = violated("NET-UNDR-020", "NET-DNS-006", "SEC-TLS-012")
-    assert follows_from(Violation("NET-DNS-006"), late) == ()
-    assert "NET-UNDR-020" in follows_from(Violation("SEC-TLS-012"), late)
+    assert follows_from(violation("NET-DNS-006"), late) == ()
+    assert "NET-UNDR-020" in follows_from(violation("SEC-TLS-012"), late)
 
 
 def test_a_typing_error_does_not_follow_from_lost_packets():
     found = violated("NET-POD-001", "NET-DNS-003", "NET-DNS-006")
-    assert follows_from(Violation("NET-DNS-003"), found) == ()
-    assert "NET-POD-001" in follows_from(Violation("NET-DNS-006"), found)
+    assert follows_from(violation("NET-DNS-003"), found) == ()
+    assert "NET-POD-001" in follows_from(violation("NET-DNS-006"), found)
     assert named("NET-POD-001", "NET-DNS-003", "NET-DNS-006", "DB-FORM-001") == (Layer.POLICY, "NET-POD-001")
 
 
 def test_a_configuration_that_could_not_be_read_may_follow_from_what_is_broken_below():
-    assert follows_from(Violation("NET-DNS-003"), violated("NET-UNDR-006")) == ("NET-UNDR-006",)
+    assert follows_from(violation("NET-DNS-003"), violated("NET-UNDR-006")) == ("NET-UNDR-006",)
 
 
 def test_an_unread_secret_or_role_binding_does_not_follow_from_the_pod_network():
     found = violated("NET-ADDR-006", "NET-ROUTE-013", "SEC-TLS-009")
-    assert follows_from(Violation("SEC-TLS-004"), found) == ("SEC-TLS-009",)
-    assert follows_from(Violation("DB-FORM-023"), found) == ()
-    assert "NET-ROUTE-013" in follows_from(Violation("DB-FORM-022"), found)
+    assert follows_from(violation("SEC-TLS-004"), found) == ("SEC-TLS-009",)
+    assert follows_from(violation("DB-FORM-023"), found) == ()
+    assert "NET-ROUTE-013" in follows_from(violation("DB-FORM-022"), found)

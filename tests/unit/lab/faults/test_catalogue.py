@@ -6,9 +6,8 @@ import ast
 from pathlib import Path
 
 import pytest
-import yaml
 
-from analysis.core.catalogue import parse_catalogue
+from analysis.core.catalogue import load_catalogue
 from lab.faults import CATALOGUES
 
 ROOT = Path(__file__).parents[4]
@@ -30,7 +29,7 @@ UNPROVEN = {
 
 @pytest.fixture(scope="module")
 def requirements():
-    return parse_catalogue(yaml.safe_load((ROOT / "suites/requirements.yaml").read_text()))
+    return load_catalogue()
 
 
 def checked(profile, requirements):

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from analysis.core.catalogue import load_catalogue
 from analysis.core.layer import Layer
 from analysis.diagnosis.root_cause import Violation, root_cause
 from lab.faults import CATALOGUES
@@ -22,7 +23,9 @@ LEAST = 0.95
 def named(turned: list[str]) -> Layer | None:
     """The layer that the diagnosis names first."""
     split = (text.partition("@") for text in turned)
-    cause = root_cause([Violation(requirement, Layer(layer) if layer else None) for requirement, _, layer in split])
+    cause = root_cause(
+        [Violation(load_catalogue().get(name), Layer(layer) if layer else None) for name, _, layer in split]
+    )
     return cause.layer if cause else None
 
 
