@@ -85,4 +85,4 @@ schema: ## Write docs/reference/environment.schema.json again, after a change to
 clean: ## Remove reports and caches; .venv stays
 	@find . -path ./.venv -prune -o -name __pycache__ -type d -prune -exec rm -rf {} +
 	@rm -rf .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
-	@find reports -mindepth 1 -maxdepth 1 ! -name templates ! -name README.md -exec rm -rf {} +
+	@find reports -mindepth 1 -maxdepth 1 ! -name README.md -exec rm -rf {} +

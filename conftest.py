@@ -1,26 +1,16 @@
-"""The plugins of the suites, one concern each. Each stands after those it builds on."""
+"""The pytest plugins of the suites. Each imports only from those listed before it."""
 
 pytest_plugins = [
-    "fixtures.progress",
-    "fixtures.facts",
-    "fixtures.environment",
-    "fixtures.probing",
-    "fixtures.database",
-    "scenarios.pod_churn",
-    "scenarios.node_drain",
-    "scenarios.global_service",
-    "scenarios.control_plane_outage",
-    "scenarios.dns_outage",
-    "fixtures.policy_removal",
-    "scenarios.peering_loss",
-    "fixtures.partition",
-    "fixtures.requirements",
-    "fixtures.outage_lab",
-    "fixtures.lease",
-    "fixtures.evidence",
-    "fixtures.survival",
-    "fixtures.require",
-    "fixtures.compliance",
-    "fixtures.redaction",
-    "fixtures.options",
+    "fixtures.options",  # the command line
+    "fixtures.run",  # loads the catalogue, chooses the source of facts, creates the run folder
+    "fixtures.progress",  # terminal output during the run
+    "fixtures.environment",  # brings the environment up and down; `plan`, `fleet`, `provider`, `mesh`, `probe_set`
+    "fixtures.facts",  # `facts`, `database`
+    "fixtures.requirements",  # selects checks by requirement, skips those that do not apply
+    "fixtures.lease",  # runs disruptive checks last and alone
+    "fixtures.scenarios",  # `churn`, `drain` and other changes to the environment
+    "fixtures.survival",  # `outages` of regions, under database load
+    "fixtures.require",  # `require`, `evidence`
+    "fixtures.compliance",  # the exit code and the reports
+    "fixtures.redaction",  # keeps credentials out of pytest's and Allure's output
 ]

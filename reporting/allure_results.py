@@ -8,32 +8,19 @@ from typing import TYPE_CHECKING, Any
 
 import allure
 
-from fixtures.run import Run, write_text
 from kube.redaction import redact
+from reporting.gate import WAIVER_LINE
+from storage.files import write_text
 
 if TYPE_CHECKING:
-    import pytest
-
     from analysis.core.catalogue import Requirement
     from analysis.core.fleet import Fleet
     from reporting.results import Conclusion
 
-WAIVER_LINE = "{status}: {requirement} for {object}, until {expiry}, by {owner}: {reason}"
-"""Formats an entry of `waivers` in compliance.json."""
 
-
-def place_results(config: pytest.Config, run: Run) -> None:
-    """Have results written to the run's folder, unless the command line says otherwise.
-
-    Every process has to: results are written where a check runs, and workers know the command line as it was typed.
-    """
-    if config.option.allure_report_dir is None:
-        config.option.allure_report_dir = str(run.folder / "allure-results")
-
-
-def label_check(item: pytest.Item, requirement: Requirement, environment: str) -> None:
-    """File a check under its area and its requirement."""
-    for mark in (
+def labels_of(requirement: Requirement, environment: str) -> tuple[Any, ...]:
+    """The marks that file a check under its area and requirement."""
+    return (
         allure.label("requirement", requirement.id),
         allure.label("environment", environment),
         allure.tag(requirement.id),
@@ -41,8 +28,12 @@ def label_check(item: pytest.Item, requirement: Requirement, environment: str) -
         allure.epic(f"{requirement.area} {requirement.area_name}"),
         allure.feature(f"{requirement.id} {requirement.title}"),
         allure.severity(requirement.severity.value),
-    ):
-        item.add_marker(mark)
+    )
+
+
+def attach_file(path: Path, media_type: str) -> None:
+    """Attach a file to the check that is running."""
+    allure.attach.file(str(path), name=path.name, attachment_type=media_type, extension=path.suffix.lstrip("."))
 
 
 def describe_check(promise: str, conclusion: Conclusion) -> None:

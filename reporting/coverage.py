@@ -11,9 +11,9 @@ from analysis.core.catalogue import Catalogue, Requirement
 from analysis.core.fleet import Capability, Fleet
 from analysis.core.verdict import Outcome, worst
 from analysis.diagnosis.root_cause import RootCause, Violation, follows_from, locate, root_cause
-from fixtures.evidence import EvidenceRecord
-from fixtures.selection import SelectedCheck
 from reporting.results import Conclusion
+from storage.evidence import EvidenceRecord
+from storage.selection import SelectedCheck
 
 
 @dataclass(frozen=True)

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from analysis.core.fleet import Fleet
 from analysis.diagnosis.contradictions import Contradiction, Observed, find_contradictions
@@ -19,17 +18,9 @@ from analysis.facts import (
 )
 from analysis.policy.judges.disagreement import find_disagreements
 from analysis.routing.expected import is_reflector, planned_nodes
-from fixtures.run import Run
-from fixtures.serial import from_json
 from reporting.coverage import Ledger
-
-if TYPE_CHECKING:
-    from _pytest.terminal import TerminalReporter
-
-SHOWN_PLACES = 4
-"""How many of the places where the root cause shows are named; the evidence holds them all."""
-
-SHOWN_EFFECTS = 8
+from storage.facts import facts_file, read_facts
+from storage.run_folder import Run
 
 F = TypeVar("F")
 
@@ -77,13 +68,12 @@ def _of_policy(run: Run, fleet: Fleet) -> tuple[Contradiction, ...]:
 
 
 def _gathered(run: Run, *families: str) -> bool:
-    return all((run.facts / f"{family}.json").exists() for family in families)
+    return all(facts_file(run.facts, family).exists() for family in families)
 
 
 def _read(run: Run, family: str, nothing: F) -> F:
-    path = run.facts / f"{family}.json"
     try:
-        return from_json(type(nothing), path.read_bytes())
+        return read_facts(facts_file(run.facts, family), type(nothing))
     except (OSError, ValueError):
         return nothing
 
@@ -105,39 +95,3 @@ def root_cause_data(ledger: Ledger) -> dict[str, Any] | None:
         "remedy": telling.remedy if telling else "",
         "explains": list(cause.explains),
     }
-
-
-def contradiction_data(contradictions: tuple[Contradiction, ...]) -> list[dict[str, str]]:
-    """The contradictions as `compliance.json` holds them."""
-    return [asdict(contradiction) for contradiction in contradictions]
-
-
-def tell_diagnosis(
-    terminal: TerminalReporter, cause: dict[str, Any] | None, contradictions: tuple[Contradiction, ...]
-) -> None:
-    """Print the root cause, and where control plane and data path disagree."""
-    if cause is not None:
-        terminal.write_line(
-            f"root cause: {cause['requirement']} (layer: {cause['layer']}): {cause['title']}", red=True, bold=True
-        )
-        _line(terminal, "where", _few(cause["where"], SHOWN_PLACES, "; "))
-        _line(terminal, "observed", cause["observed"])
-        _line(terminal, "likely", cause["text"] if cause["text"] != cause["observed"] else "")
-        _line(terminal, "remedy", cause["remedy"])
-        _line(terminal, "explains", _few(cause["explains"], SHOWN_EFFECTS, ", "))
-    for contradiction in contradictions:
-        terminal.write_line(f"{contradiction.between} disagree: {contradiction.subject}", red=True)
-        _line(terminal, "control", contradiction.control)
-        _line(terminal, "data", contradiction.data)
-        _line(terminal, "likely", contradiction.meaning)
-        _line(terminal, "remedy", contradiction.remedy)
-
-
-def _line(terminal: TerminalReporter, label: str, text: str) -> None:
-    if text:
-        terminal.write_line(f"  {label:<8}  {text}")
-
-
-def _few(items: list[str], limit: int, between: str) -> str:
-    shown = between.join(items[:limit])
-    return shown if len(items) <= limit else f"{shown}{between}and {len(items) - limit} more"

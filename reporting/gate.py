@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from datetime import date
 
 from analysis.core.catalogue import ALL, Level, Requirement
@@ -18,6 +18,9 @@ EXIT_UNDECIDED = 11
 """A requirement in scope was not verified, or nothing was. pytest itself uses 0 to 5."""
 
 _UNTESTED = (Outcome.NOT_TESTED, Outcome.NOT_COVERED)
+
+WAIVER_LINE = "{status}: {requirement} for {object}, until {expiry}, by {owner}: {reason}"
+"""Formats an entry of `waivers` in compliance.json."""
 
 
 @dataclass(frozen=True)
@@ -81,6 +84,14 @@ class Gate:
             return "expired"
         applied = any(waiver in check.waivers for row in self.ledger.rows for check in row.checks)
         return "applied" if applied else "unused"
+
+    @property
+    def waiver_data(self) -> list[dict[str, str]]:
+        """The waivers as in compliance.json, each with its status."""
+        return [
+            asdict(waiver) | {"expiry": waiver.expiry.isoformat(), "status": self.status_of(waiver)}
+            for waiver in self.waivers
+        ]
 
     @property
     def verified(self) -> int:

@@ -11,8 +11,9 @@ from analysis.core.plan import Plan
 from analysis.facts import Moment, Outage
 from analysis.survival.downtime import timetable
 from analysis.survival.network import lapses, looks
-from fixtures.run import write_text
-from scenarios.survival.cache import recorded
+from storage.facts import read_outages
+from storage.files import write_text
+from storage.run_folder import Run
 
 REPORTS = "survival"
 """Folder of a run: figures and tables of its outages."""
@@ -72,15 +73,9 @@ def network_as_csv(outage: Outage) -> str:
     return text.getvalue()
 
 
-def outages_data(plan: Plan, folder: Path, facts: Path) -> list[dict[str, Any]]:
-    """All outages of a run for `compliance.json`, in the order in which they were made.
-
-    Args:
-        plan: the environment's.
-        folder: of the run; places in it are told relative to it.
-        facts: where its facts are.
-    """
-    return [_outage_data(plan, outage, folder) for outage in recorded(facts)]
+def outages_data(plan: Plan, run: Run) -> list[dict[str, Any]]:
+    """All outages of a run for `compliance.json`, in the order in which they were made."""
+    return [_outage_data(plan, outage, run.folder) for outage in read_outages(run.facts)]
 
 
 def _outage_data(plan: Plan, outage: Outage, folder: Path) -> dict[str, Any]:

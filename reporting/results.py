@@ -4,15 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-import pytest
-
 from analysis.core.layer import Layer
 from analysis.core.plan import Waiver
 from analysis.core.verdict import Outcome
-from fixtures.evidence import EvidenceRecord
-from fixtures.serial import from_json, to_json
-
-_ATTRIBUTE = "meshproof_conclusion"
+from storage.evidence import EvidenceRecord
 
 
 @dataclass(frozen=True)
@@ -45,14 +40,3 @@ class Conclusion:
     layer: Layer | None = None
     opt_in: bool = False
     waivers: tuple[Waiver, ...] = ()
-
-
-def attach_conclusion(report: pytest.TestReport, conclusion: Conclusion) -> None:
-    """Send the conclusion along with the report; xdist carries attributes that are plain text."""
-    setattr(report, _ATTRIBUTE, to_json(conclusion))
-
-
-def conclusion_of(report: pytest.TestReport) -> Conclusion | None:
-    """The conclusion that came with the report, if any."""
-    text = getattr(report, _ATTRIBUTE, None)
-    return None if text is None else from_json(Conclusion, text)

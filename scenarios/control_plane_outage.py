@@ -8,10 +8,8 @@ from http import HTTPStatus
 from ipaddress import IPv4Address, IPv4Network
 from typing import TYPE_CHECKING, TypeVar
 
-import pytest
-
+from analysis.core.errors import RequirementInconclusive
 from analysis.core.plan import Cni
-from fixtures.verdicts import RequirementInconclusive
 from probes.runtime.errors import ApiError
 from provision.outages.replicas import deployment_away
 
@@ -85,9 +83,3 @@ def _ask(cluster: Cluster, observer: ProbePod, question: str, parse: Callable[[s
     from probes.observers.cilium.api import agent_on, ask_agent
 
     return ask_agent(cluster, agent_on(cluster, observer.node), {"answer": question})["answer"].read(parse)
-
-
-@pytest.fixture
-def control_plane(mesh: Mesh) -> ControlPlane:
-    """Lets a check take the mesh's control plane of a cluster away for a while."""
-    return ControlPlane(mesh)

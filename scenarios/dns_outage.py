@@ -12,8 +12,6 @@ from datetime import timedelta
 from ipaddress import IPv4Address
 from typing import TYPE_CHECKING
 
-import pytest
-
 from analysis.dns.config import ANSWERED, told, zone_of
 from analysis.facts import DnsAnswer, Purpose
 from analysis.formation.members import database_of
@@ -194,9 +192,3 @@ def _ready(pod: KubeObject) -> bool:
     from probes.runtime.deploy import is_ready
 
     return is_ready(pod) and not pod["metadata"].get("deletionTimestamp")
-
-
-@pytest.fixture
-def nameservers(mesh: Mesh) -> Nameservers:
-    """Lets a check take DNS servers away, and recreate database pods."""
-    return Nameservers(mesh)

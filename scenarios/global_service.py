@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import TYPE_CHECKING
-
-import pytest
 
 from analysis.core.formatting import count
 
@@ -70,13 +67,3 @@ class SpanningService:
         from probes.observers.control_plane.global_service import withdraw_service
 
         withdraw_service(self._mesh, self._service)
-
-
-@pytest.fixture
-def spanning_service(mesh: Mesh, probe_set: ProbeSet, churn: Churn) -> Iterator[SpanningService]:
-    """Lets a check have a service that spans the clusters; it is removed afterwards."""
-    service = SpanningService(mesh, probe_set, churn)
-    try:
-        yield service
-    finally:
-        service.close()

@@ -6,8 +6,6 @@ from contextlib import AbstractContextManager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-import pytest
-
 from provision.outages.cordon import node_cordoned
 
 if TYPE_CHECKING:
@@ -60,9 +58,3 @@ class Drain:
 def _only_on(node: str) -> dict[str, Any]:
     named = {"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}
     return {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [named]}}}
-
-
-@pytest.fixture
-def drain(mesh: Mesh, churn: Churn) -> Drain:
-    """Lets a check drain a node."""
-    return Drain(mesh, churn)

@@ -7,8 +7,6 @@ from contextlib import contextmanager
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
-import pytest
-
 from analysis.core.fleet import Stand
 from analysis.facts import Gap, ProbeOutcome
 from analysis.underlay.nodes import PairTrial, PeeringLoss, Phase
@@ -133,9 +131,3 @@ class Peerings:
                 for target, (outcome, detail) in zip(others(source), outcomes, strict=True)
             ]
         return seen
-
-
-@pytest.fixture
-def peerings(mesh: Mesh, probe_set: ProbeSet) -> Peerings:
-    """Lets a check take a peering of two regions away for a while."""
-    return Peerings(mesh, probe_set)

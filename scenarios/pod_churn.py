@@ -14,8 +14,6 @@ from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network
 from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
-import pytest
-
 from analysis.core.formatting import listed
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni
@@ -25,10 +23,10 @@ from kube.labels import churn_prefix
 from probes.runtime.polling import poll
 
 if TYPE_CHECKING:
-    from fixtures.evidence import Evidence
     from probes.cluster import Cluster
     from probes.runtime.deploy import ProbePod, ProbeSet
     from probes.runtime.mesh import Mesh
+    from storage.evidence import Evidence
 
     Look: TypeAlias = Callable[[Cluster, ProbePod], tuple[bool, str]]
     """Whether an observer sees what it looks for, and a remark; raises ProbeError when that cannot be told."""
@@ -424,13 +422,3 @@ def _told(outcomes: dict[str, tuple[str, str]]) -> str:
     return "; ".join(
         f"{kind} {outcome}" + (f": {detail}" if detail else "") for kind, (outcome, detail) in outcomes.items()
     )
-
-
-@pytest.fixture
-def churn(mesh: Mesh, probe_set: ProbeSet) -> Iterator[Churn]:
-    """Lets a check start and stop pods; what it left running is removed afterwards."""
-    churn = Churn(mesh, probe_set)
-    try:
-        yield churn
-    finally:
-        churn.close()

@@ -19,8 +19,7 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 
 from analysis.core.fleet import Capability, Fleet  # noqa: E402 - the path must be set first
-from fixtures.facts import FactStore, Family  # noqa: E402
-from fixtures.serial import to_json  # noqa: E402
+from gathering.cache import FactCache, Family  # noqa: E402
 from lab import launcher, state  # noqa: E402
 from lab.stages import Stage  # noqa: E402
 from lab.topology import TOPOLOGIES  # noqa: E402
@@ -33,6 +32,8 @@ from probes.runtime.mesh import Mesh  # noqa: E402
 from provision.environment.file import load_environment  # noqa: E402
 from provision.provider import NoProgress  # noqa: E402
 from provision.providers.lab import LabProvider  # noqa: E402
+from storage.facts import facts_file, write_facts  # noqa: E402
+from storage.serialization import to_json  # noqa: E402
 
 PORTS = (20301, 20302, 20303, 20304)
 """The TCP ports of the mesh figures: listeners of the measurement's own, in every pod."""
@@ -55,7 +56,7 @@ MATRIX, SPEED, NETWORKS = "reachability", "quality", "networks"
 TIMED_APART = frozenset({MATRIX, SPEED, NETWORKS, "database"})
 """Families that `facts_s` leaves out; the labs of this measurement have no database."""
 
-FAMILIES = tuple(name for name, kind in vars(FactStore).items() if isinstance(kind, Family))
+FAMILIES = tuple(name for name, kind in vars(FactCache).items() if isinstance(kind, Family))
 
 Sample = dict[str, float]
 Say = Callable[[str], None]
@@ -294,7 +295,7 @@ def judge(fleet: Fleet, families: dict[str, object]) -> tuple[float, float, floa
         handles = tuple(replace(handle, kubeconfig="", context=handle.region) for handle in fleet.clusters)
         (recording / "fleet.json").write_text(to_json(replace(fleet, clusters=handles, state_dir=None, outposts=())))
         for family, facts in families.items():
-            (recording / "facts" / f"{family}.json").write_text(to_json(facts))
+            write_facts(facts_file(recording / "facts", family), facts)
         size = sum(file.stat().st_size for file in (recording / "facts").iterdir())
         argv = [sys.executable, "-c", _PYTEST_WITH_PEAK, "suites/", "-n", "0", "-q"]
         argv += ["--replay", str(recording), "--reports", str(reports)]

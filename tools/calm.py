@@ -13,8 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from fixtures.run import current_run, write_json
-from fixtures.selection import is_disruptive, requirement_of
+from fixtures.requirements import is_disruptive, requirement_of
+from fixtures.run import current_run
+from storage.files import write_json
 
 LEFT_OUT = "left-out.json"
 """In the run's folder: the requirements some or all of whose checks were left out."""

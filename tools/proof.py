@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Any, TypeAlias
 
 from analysis.core.verdict import Outcome
-from fixtures.run import write_json, write_text
 from lab.faults.model import Fault
+from storage.files import write_json, write_text
 
 ROOT = Path(__file__).resolve().parent.parent
 

@@ -27,10 +27,10 @@ from rich.markup import escape
 PROJECT = Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(PROJECT))
 
-from fixtures.run import point_latest_at  # noqa: E402
 from lab.topology import SIMULATED  # noqa: E402
 from provision.provider import LAB  # noqa: E402
 from reporting.gate import EXIT_MET, EXIT_UNDECIDED, EXIT_VIOLATED  # noqa: E402
+from storage.run_folder import point_latest_at  # noqa: E402
 
 _SEVERITY = {EXIT_MET: 0, EXIT_UNDECIDED: 1, EXIT_VIOLATED: 2}
 _BROKEN_OFF = 3

@@ -8,8 +8,8 @@ from dataclasses import dataclass, fields
 from enum import Enum
 from functools import cached_property
 from ipaddress import IPv4Address
-from operator import attrgetter, eq
-from typing import Any, TypeVar, overload
+from operator import attrgetter
+from typing import TypeVar
 
 from analysis.facts.gap import Gap
 
@@ -82,12 +82,9 @@ class Probe:
     detail: str = ""
 
 
-@dataclass(frozen=True, eq=False)
-class ProbeColumns(Sequence[Probe]):
-    """Probes column by column: hundreds of thousands are looked through at once, and only a few one by one.
-
-    The attributes are those of `Probe`, each for all probes in their order. A `Probe` is made when one is asked for.
-    """
+@dataclass(frozen=True)
+class ProbeColumns:
+    """One list per field of `Probe`, in probe order, for judges that scan hundreds of thousands of probes."""
 
     source: Sequence[int]
     target: Sequence[int]
@@ -102,50 +99,22 @@ class ProbeColumns(Sequence[Probe]):
     @classmethod
     def of(cls, probes: Sequence[Probe]) -> ProbeColumns:
         """These probes, column by column."""
-        if isinstance(probes, cls):
-            return probes
         return cls(*(list(map(attrgetter(field.name), probes)) for field in fields(cls)))
-
-    @property
-    def _columns(self) -> tuple[Sequence[Any], ...]:
-        return tuple(getattr(self, field.name) for field in fields(self))
-
-    def __len__(self) -> int:
-        return len(self.source)
-
-    def __iter__(self) -> Iterator[Probe]:
-        return map(Probe, *self._columns)
-
-    @overload
-    def __getitem__(self, place: int) -> Probe: ...
-    @overload
-    def __getitem__(self, place: slice) -> ProbeColumns: ...
-    def __getitem__(self, place: int | slice) -> Probe | ProbeColumns:
-        parts: list[Any] = [column[place] for column in self._columns]
-        return ProbeColumns(*parts) if isinstance(place, slice) else Probe(*parts)
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, Sequence) and len(self) == len(other) and all(map(eq, self, other))
-
-    __hash__ = None  # type: ignore[assignment]  # like a list: to look at all probes is too much for a hash
-
-    def at(self, places: Sequence[int]) -> ProbeColumns:
-        """The probes at these places."""
-        return ProbeColumns(*(list(map(column.__getitem__, places)) for column in self._columns))
 
 
 class ProbeSelection:
     """Some of many probes. A column of theirs is picked when it is first looked at."""
 
-    def __init__(self, probes: ProbeColumns, places: Sequence[int]) -> None:
+    def __init__(self, probes: Sequence[Probe], columns: ProbeColumns, places: Sequence[int]) -> None:
         self._probes = probes
+        self._columns = columns
         self._places = places
 
     def __len__(self) -> int:
         return len(self._places)
 
     def __iter__(self) -> Iterator[Probe]:
-        return iter(self._probes.at(self._places))
+        return iter(self._pick(self._probes))
 
     def _pick(self, column: Sequence[Value]) -> list[Value]:
         return list(map(column.__getitem__, self._places))
@@ -153,33 +122,33 @@ class ProbeSelection:
     @cached_property
     def source(self) -> Sequence[int]:
         """The source of each; this and the following as in `Probe`."""
-        return self._pick(self._probes.source)
+        return self._pick(self._columns.source)
 
     @cached_property
     def target(self) -> Sequence[int]:
         """The target of each."""
-        return self._pick(self._probes.target)
+        return self._pick(self._columns.target)
 
     @cached_property
     def outcome(self) -> Sequence[ProbeOutcome]:
         """The outcome of each."""
-        return self._pick(self._probes.outcome)
+        return self._pick(self._columns.outcome)
 
     @cached_property
     def seen_source(self) -> Sequence[IPv4Address | None]:
         """Under which address each was seen."""
-        return self._pick(self._probes.seen_source)
+        return self._pick(self._columns.seen_source)
 
     @cached_property
     def ttl(self) -> Sequence[int | None]:
         """The time to live left in the answer to each."""
-        return self._pick(self._probes.ttl)
+        return self._pick(self._columns.ttl)
 
     @cached_property
     def lost(self) -> Sequence[Probe]:
         """Those that did not come through."""
         outcomes = zip(self._places, self.outcome, strict=True)
-        return tuple(self._probes.at([place for place, outcome in outcomes if outcome is not ProbeOutcome.OPEN]))
+        return tuple(self._probes[place] for place, outcome in outcomes if outcome is not ProbeOutcome.OPEN)
 
     @cached_property
     def pairs(self) -> frozenset[tuple[int, int]]:
@@ -239,7 +208,7 @@ class ReachabilityMatrix:
     """
 
     endpoints: tuple[Endpoint, ...]
-    probes: Sequence[Probe]
+    probes: tuple[Probe, ...]
     agents: tuple[AgentHealth, ...]
     probes_per_second: float | None = None
     gaps: tuple[Gap, ...] = ()
@@ -282,7 +251,7 @@ class ReachabilityMatrix:
         rows = zip(self.columns.source, self.columns.target, self.columns.protocol, strict=True)
         for place, (source, target, protocol) in enumerate(rows):
             places[scopes[source][target], protocol].append(place)
-        return {key: ProbeSelection(self.columns, those) for key, those in places.items()}
+        return {key: ProbeSelection(self.probes, self.columns, those) for key, those in places.items()}
 
 
 def scope_of(source: Endpoint, target: Endpoint) -> Scope | None:

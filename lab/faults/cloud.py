@@ -44,7 +44,7 @@ UNTRIED = frozenset(
         *("NET-POL-008", "NET-POL-009", "NET-POL-010", "NET-POL-021", "MESH-CP-018"),
     }
 )
-"""What nobody tries while nodes of two regions do not reach each other: see `fixtures.partition`."""
+"""What nobody tries while nodes of two regions do not reach each other: see `fixtures.requirements`."""
 
 SEVERED = (
     OVERLAY_SEVERED

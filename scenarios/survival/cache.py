@@ -10,14 +10,12 @@ from typing import TypeAlias
 
 from filelock import FileLock
 
+from analysis.core.errors import RequirementInconclusive
 from analysis.facts import Outage
-from fixtures.run import GATHERING, write_json, write_text
-from fixtures.serial import from_json, to_json
-from fixtures.verdicts import RequirementInconclusive
 from scenarios.survival.experiments import Experiment
 from scenarios.survival.runner import Unfit
-
-PREFIX = "outage-"
+from storage.facts import GATHERING, OUTAGE_PREFIX, facts_file, read_facts, write_facts
+from storage.files import write_json
 
 ALL_WANTED = "all-outages.json"
 """Among the facts of a run with `--outages all`, so that its recording is judged by all of them too."""
@@ -46,12 +44,12 @@ class Experiments:
         self._folder = folder
         self._wanted = wanted
         self._campaign = campaign
-        self._unfit = folder / f"{PREFIX}environment.failed"
+        self._unfit = folder / f"{OUTAGE_PREFIX}environment.failed"
         self._known: dict[str, Outage] = {}
 
     def file(self, experiment: Experiment) -> Path:
         """Where an outage is kept."""
-        return self._folder / f"{PREFIX}{experiment.name}.json"
+        return facts_file(self._folder, OUTAGE_PREFIX + experiment.name)
 
     def read(self, experiment: Experiment) -> Outage:
         """The outage, made first if it must be.
@@ -61,13 +59,13 @@ class Experiments:
         """
         if experiment.name not in self._known:
             # One at a time, whichever it is: the disruptive lease says so already, and this costs nothing.
-            with FileLock(self._folder / f".{PREFIX}experiments.lock"):
+            with FileLock(self._folder / f".{OUTAGE_PREFIX}experiments.lock"):
                 if not self.decided(experiment):
                     self._make(experiment)
             for reason in (self._failure(experiment), self._unfit):
                 if reason.exists() and not self.file(experiment).exists():
                     raise RequirementInconclusive(json.loads(reason.read_text(encoding="utf-8")))
-            self._known[experiment.name] = from_json(Outage, self.file(experiment).read_bytes())
+            self._known[experiment.name] = read_facts(self.file(experiment), Outage)
         return self._known[experiment.name]
 
     def decided(self, experiment: Experiment) -> bool:
@@ -75,17 +73,17 @@ class Experiments:
         return any(path.exists() for path in (self.file(experiment), self._failure(experiment), self._unfit))
 
     def _failure(self, experiment: Experiment) -> Path:
-        return self.file(experiment).with_suffix(".failed")
+        return self._folder / f"{OUTAGE_PREFIX}{experiment.name}.failed"
 
     def _make(self, first: Experiment) -> None:
         """Make that one and all others that the run needs and has not got yet."""
         missing = [each for each in dict.fromkeys([*self._wanted, first]) if not self.decided(each)]
         with self._campaign(missing) as conduct:
             for experiment in missing:
-                at_work = self._folder / f"{PREFIX}{experiment.name}{GATHERING}"
+                at_work = self._folder / f"{OUTAGE_PREFIX}{experiment.name}{GATHERING}"
                 at_work.touch()
                 try:
-                    write_text(self.file(experiment), to_json(conduct(experiment)))
+                    write_facts(self.file(experiment), conduct(experiment))
                 except RequirementInconclusive as error:
                     write_json(self._failure(experiment), str(error))
                 except Exception as error:
@@ -96,9 +94,3 @@ class Experiments:
                         return
                 finally:
                     at_work.unlink()
-
-
-def recorded(folder: Path) -> tuple[Outage, ...]:
-    """All outages in a folder of facts, in the order in which they were made."""
-    outages = [from_json(Outage, path.read_bytes()) for path in folder.glob(f"{PREFIX}*.json")]
-    return tuple(sorted(outages, key=lambda outage: outage.origin))

@@ -13,6 +13,7 @@ from enum import Enum
 from analysis.core.catalogue import load_catalogue
 from analysis.core.fleet import OutageMode
 from analysis.core.plan import Plan
+from analysis.facts import Gap, Outage
 
 
 class Victims(Enum):
@@ -99,4 +100,23 @@ def serving(requirement: str, experiments: Iterable[Experiment]) -> tuple[Experi
         experiment
         for experiment in experiments
         if experiment.mode in modes and (experiment.victims is Victims.OTHERS) is entry.two_regions
+    )
+
+
+def unmade(experiment: Experiment, plan: Plan, version: str, why: str) -> Outage:
+    """An outage of which nothing is known but why: it takes nothing from what the others have shown."""
+    assert plan.database is not None
+    return Outage(
+        name=experiment.name,
+        engine=plan.database.engine,
+        version=version,
+        mode=experiment.mode,
+        regions=experiment.regions(plan, primary=""),
+        primary="",
+        origin=0.0,
+        wall=0.0,
+        events=(),
+        operations=(),
+        finals=(),
+        gaps=(Gap("", f"the outage {experiment.name}", why),),
     )

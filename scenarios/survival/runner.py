@@ -21,10 +21,10 @@ from analysis.history.operation import Act, Operation
 from analysis.survival.availability import Work, operations_of
 from analysis.survival.downtime import overdue
 from analysis.survival.stalls import longest_wait
-from fixtures.run import write_text
 from probes.runtime.polling import poll
 from scenarios.survival.history import History
 from scenarios.survival.workload import Keys, Pace, Workload
+from storage.files import write_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

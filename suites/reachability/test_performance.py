@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.reachability.paths import judge_round_trips, judge_throughput
+from analysis.reachability.performance import judge_round_trips, judge_throughput
 
 
 @pytest.mark.requirement("NET-POD-012")

@@ -1,9 +1,8 @@
-"""A small project around the plugins: a catalogue, a template, a double in the environment's place."""
+"""A small project around the plugins: a catalogue, a double in the environment's place."""
 
 from __future__ import annotations
 
 import json
-import shutil
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -132,7 +131,6 @@ def project(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> Proje
     # Most tests have checks for a few requirements only, so their runs select a part of the suites.
     settings = (PROJECT / "pytest.ini").read_text(encoding="utf-8")
     pytester.makefile(".ini", pytest=settings.replace("testpaths = suites", "testpaths = suites/*/"))
-    shutil.copytree(PROJECT / "reports" / "templates", pytester.path / "reports" / "templates")
     write_catalogue(pytester.path / "suites", yaml.safe_load(CATALOGUE))
     made = Project(pytester, pytester.path / "events.log")
     made.settings()

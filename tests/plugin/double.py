@@ -24,8 +24,8 @@ from lab.topology import aws_calico
 from provision.errors import ProvisionError
 
 if TYPE_CHECKING:
-    from fixtures.run import Run
     from provision.provider import Progress
+    from storage.run_folder import Run
 
 ALL = frozenset(Capability)
 

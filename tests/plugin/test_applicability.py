@@ -6,7 +6,7 @@ import multiprocessing
 
 import pytest
 
-from fixtures.locks import hold
+from storage.locks import hold
 
 pytest_plugins = ["pytester"]
 
@@ -109,7 +109,7 @@ def test_a_check_can_be_alone_where_nothing_may_be_disrupted(project):
     project.settings("{'capabilities': frozenset()}")
     project.suite("""
 import fcntl
-from fixtures.lease import lease_folder
+from storage.locks import lease_folder
 
 @pytest.mark.alone
 @pytest.mark.requirement("NET-ADDR-001")

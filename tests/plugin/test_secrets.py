@@ -4,6 +4,8 @@ import json
 
 import pytest
 
+from storage.files import read_bytes
+
 pytest_plugins = ["pytester"]
 
 CANARY = "c4nary"
@@ -111,7 +113,7 @@ def test_a_failing_run_writes_no_secret(project, credentials, options):
     verbose = "--showlocals -vv -rA -o junit_logging=all --log-file=run.log --record=recording"
     project.run(*verbose.split(), *options.split(), apart=True)
     root = project.pytester.path
-    written = {path: path.read_text(errors="replace") for path in root.rglob("*") if path.is_file()}
+    written = {path: read_bytes(path).decode(errors="replace") for path in root.rglob("*") if path.is_file()}
     assert [str(path.relative_to(root)) for path, text in written.items() if CANARY in text] == []
     assert "INTERNALERROR" in written[root / "stdout"]
     redacted = [path for path, text in written.items() if "REDACTED" in text]

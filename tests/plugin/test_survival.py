@@ -12,14 +12,14 @@ from xml.etree import ElementTree
 
 import pytest
 
+from analysis.core.errors import RequirementInconclusive
 from analysis.core.fleet import Capability, ClusterHandle, Fleet, OutageMode
 from analysis.facts import POSTGRESQL, Database, Placement, Replica
-from fixtures.run import write_text
-from fixtures.serial import to_json
-from fixtures.verdicts import RequirementInconclusive
 from scenarios.survival.cache import Experiments
 from scenarios.survival.experiments import programme
 from scenarios.survival.runner import Campaign
+from storage.files import write_text
+from storage.serialization import to_json
 from tests.unit.scenarios.survival.double import PLAN, REGIONS, MemoryDatabase, stage
 
 PROJECT = Path(__file__).parents[2]
@@ -89,7 +89,7 @@ def test_a_database_that_survives_is_met_with_figures_tables_and_times(judged):
     evidence = next(row["evidence"] for row in report["requirements"] if row["id"] == "DB-SURV-003")
     assert {Path(record["path"]).name for record in evidence} >= {
         "isolation-primary.svg",
-        "outage-isolation-primary.json",
+        "outage-isolation-primary.json.gz",
     }
 
 

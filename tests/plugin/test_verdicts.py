@@ -83,7 +83,6 @@ def test_the_report_has_the_promised_shape(project):
         "commit",
         "exit",
         "instrument_retries",
-        "outages_apart",
         "replay_of",
     }
     assert report["environment"] == {

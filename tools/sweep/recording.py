@@ -17,12 +17,12 @@ import pytest
 
 from analysis.core.fleet import Fleet
 from fixtures.environment import current_fleet, live_source
+from fixtures.requirements import requirement_of
 from fixtures.run import RUN
-from fixtures.selection import requirement_of
-from fixtures.serial import from_json, to_json
 from probes.observers import observe
 from probes.runtime.deploy import ProbeSet
 from probes.runtime.mesh import Mesh
+from storage.serialization import from_json, to_json
 from tools.sweep.transport import Point, Responses, Transport
 
 FILE = "recording.pickle"

@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 from unittest.mock import Mock
 
 from analysis.core.cache import once
+from analysis.core.errors import RequirementInconclusive
 from analysis.core.plan import Plan
 from analysis.core.verdict import Outcome, Verdict
-from fixtures.verdicts import RequirementInconclusive
 from probes.runtime.mesh import Mesh
 from tools.sweep.failures import REPEAT
 from tools.sweep.recording import Recording

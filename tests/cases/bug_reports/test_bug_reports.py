@@ -15,13 +15,13 @@ import pytest
 from analysis import facts
 from analysis.core.fleet import Fleet
 from analysis.parsers import cilium, kvstoremesh
-from fixtures.serial import from_json
 from probes.database.cockroachdb import statements
 from probes.database.cockroachdb.release import parse_release
 from probes.observers.cilium import addressing, federation, forwarding, kvstore, settings
 from probes.observers.cilium.api import AgentPod, Answer
 from probes.runtime.errors import ProbeError
 from provision.cloud.aws_facts import networks_of
+from storage.facts import facts_file, read_facts
 from tests.cases.harness import ROOT, as_param, judge, plan_of, read_case
 from tests.unit.analysis.formation import database_world
 
@@ -32,7 +32,7 @@ CLUSTER_ID_SHIFT = 16
 
 @cache
 def recorded(kind, path):
-    return from_json(kind, path.read_text())
+    return read_facts(path, kind)
 
 
 class Recording:
@@ -43,7 +43,7 @@ class Recording:
         self.plan = recorded(Fleet, self.folder / "fleet.json").plan
 
     def __getattr__(self, family):
-        return recorded(getattr(facts, family.capitalize()), self.folder / f"facts/{family}.json")
+        return recorded(getattr(facts, family.capitalize()), facts_file(self.folder / "facts", family))
 
     def judge(self, requirement):
         return judge(requirement, self.plan, self, without=["bgp" if "cilium" in self.folder.name else "tunnel-map"])

@@ -14,7 +14,7 @@ from analysis.core.verdict import Outcome, Verdict
 from analysis.core.waivers import apply_waivers
 from analysis.facts import ProbeProtocol
 from analysis.mtu import path_mtu
-from analysis.reachability import matrix, paths
+from analysis.reachability import egress, leftover_pods, matrix, performance, services
 from analysis.routing import bgp, cluster_id, ip_pools, routes
 from tests.unit.analysis.world import World
 
@@ -65,11 +65,11 @@ COMMON: Judges = {
     "NET-POD-005": lambda w: matrix.judge_node_pairs(w.plan, w.inventory, w.reachability),
     "NET-POD-006": lambda w: matrix.judge_inside_clusters(w.plan, w.reachability),
     "NET-POD-007": lambda w: matrix.judge_straight_way(w.plan, w.reachability),
-    "NET-POD-008": lambda w: paths.judge_remote_services(w.plan, w.paths),
-    "NET-POD-009": lambda w: paths.judge_egress(w.plan, w.inventory, w.paths),
-    "NET-POD-012": lambda w: paths.judge_round_trips(w.plan, w.quality),
-    "NET-POD-013": lambda w: paths.judge_throughput(w.plan, w.quality),
-    "NET-POD-014": lambda w: paths.judge_no_leftovers(w.plan, w.inventory),
+    "NET-POD-008": lambda w: services.judge_remote_services(w.plan, w.paths),
+    "NET-POD-009": lambda w: egress.judge_egress(w.plan, w.inventory, w.paths),
+    "NET-POD-012": lambda w: performance.judge_round_trips(w.plan, w.quality),
+    "NET-POD-013": lambda w: performance.judge_throughput(w.plan, w.quality),
+    "NET-POD-014": lambda w: leftover_pods.judge_no_leftovers(w.plan, w.inventory),
     "NET-MTU-001": lambda w: path_mtu.judge_room_for_header(w.plan, w.mtu),
     "NET-MTU-002": lambda w: path_mtu.judge_exact_size(w.plan, w.mtu),
     "NET-MTU-003": lambda w: path_mtu.judge_bulk_transfers(w.plan, w.mtu),

@@ -11,8 +11,9 @@ import pytest
 from analysis.core.fleet import Fleet
 from analysis.core.verdict import Outcome
 from analysis.facts import Gap
-from fixtures.facts import FactStore
-from fixtures.serial import from_json
+from gathering.cache import FactCache
+from storage.facts import read_facts
+from storage.serialization import from_json
 from tools.sweep.recording import FIXTURES
 from tools.sweep.replay import is_flip, judge
 
@@ -33,8 +34,9 @@ def checks():
 def recorded(profile):
     folder = ROOT / "tests/recordings" / profile
     plan = from_json(Fleet, (folder / "fleet.json").read_bytes()).plan
-    files = (path for path in folder.glob("facts/*.json") if path.stem != "enforcement")
-    facts = {path.stem: from_json(getattr(FactStore, path.stem)._kind, path.read_bytes()) for path in files}
+    files = {path.name.partition(".")[0]: path for path in folder.glob("facts/*")}
+    del files["enforcement"]
+    facts = {family: read_facts(path, getattr(FactCache, family)._kind) for family, path in files.items()}
     return plan, facts, {check: judge(check, plan, facts) for check in checks()}
 
 

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from kube.redaction import redact, register
+from storage.files import read_bytes
 
 
 @pytest.mark.parametrize(
@@ -62,6 +63,6 @@ def test_labels_names_and_references_stay(text):
 
 
 def test_the_facts_of_healthy_meshes_stay(pytestconfig):
-    files = list(pytestconfig.rootpath.glob("tests/recordings/*/facts/*.json"))
+    files = list(pytestconfig.rootpath.glob("tests/recordings/*/facts/*"))
     assert files
-    assert [file for file in files if redact(text := file.read_text()) != text] == []
+    assert [file for file in files if redact(text := read_bytes(file).decode()) != text] == []

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from analysis.core.cache import once
 from analysis.facts import Inventory, ReachabilityMatrix
-from fixtures.serial import from_json, to_json
+from storage.serialization import from_json, to_json
 from tests.unit.analysis.world import perfect
 
 WORLD = perfect(regions=2, nodes=2)

@@ -7,22 +7,11 @@ from itertools import product
 
 import pytest
 
-from analysis.facts import Probe, ProbeColumns, ProbeOutcome, ProbeProtocol, Scope, scope_of
+from analysis.facts import Probe, ProbeOutcome, ProbeProtocol, Scope, scope_of
 from tests.unit.analysis.world import perfect
 
 MATRIX = perfect(regions=2, nodes=2, pods_per_node=2).reachability
 PROBES = tuple(MATRIX.probes)
-
-
-def test_columns_are_a_sequence_of_probes() -> None:
-    columns = ProbeColumns.of(PROBES)
-    assert ProbeColumns.of(columns) is columns
-    assert columns == PROBES == columns
-    assert columns != PROBES[1:]
-    assert (len(columns), columns[3], columns[-1]) == (len(PROBES), PROBES[3], PROBES[-1])
-    assert columns[2:9:3] == PROBES[2:9:3]
-    assert columns.at([5, 0]) == (PROBES[5], PROBES[0])
-    assert not ProbeColumns.of(())
 
 
 def test_every_probe_is_among_those_like_it() -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from analysis.core.plan import Cni, EgressTarget
 from analysis.facts import Gap, ProbeOutcome, ProbeProtocol, Refusal, Routing
-from fixtures.facts import FactStore, Family
+from gathering.cache import FactCache, Family
 from probes.observers import BY_CNI, COMMON, observe
 from probes.observers import EMPTY as EMPTY_FACTS
 from probes.observers.calico.addressing import observe_addressing, read_blocks, read_pool
@@ -37,7 +37,7 @@ def named(name, spec=None, **metadata):
 
 @pytest.mark.parametrize("cni", Cni)
 def test_every_family_of_facts_but_the_provider_s_can_be_had_of_either_cni(cni):
-    families = {name for name, kind in vars(FactStore).items() if isinstance(kind, Family)} - {"networks"}
+    families = {name for name, kind in vars(FactCache).items() if isinstance(kind, Family)} - {"networks"}
     assert families == {*COMMON, *BY_CNI[cni], *EMPTY_FACTS}
 
 

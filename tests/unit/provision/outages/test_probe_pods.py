@@ -7,7 +7,7 @@ from dataclasses import asdict, replace
 
 import pytest
 
-from fixtures.source import journal_probes
+from gathering.live import journal_probes
 from provision.__main__ import heal
 from provision.outages import probe_pods
 from provision.process import Process

@@ -6,12 +6,11 @@ from contextlib import nullcontext
 
 import pytest
 
+from analysis.core.errors import RequirementInconclusive
 from analysis.core.fleet import OutageMode
 from analysis.facts import Outage
-from fixtures.serial import to_json
-from fixtures.verdicts import RequirementInconclusive
 from lab.topology import aws_calico
-from scenarios.survival.cache import Experiments, recorded
+from scenarios.survival.cache import Experiments
 from scenarios.survival.experiments import Experiment, Victims, programme, serving
 from scenarios.survival.runner import Unfit
 from tests.unit.scenarios.survival.double import CENTRE, EAST, PLAN, REGIONS, WEST
@@ -106,9 +105,3 @@ def test_nothing_more_is_taken_from_an_environment_that_is_not_fit(tmp_path):
         experiments(tmp_path, unfit).read(PODS)
     with pytest.raises(RequirementInconclusive, match="was not whole"):
         experiments(tmp_path, lambda experiment: outage(experiment.name)).read(NEEDED[-1])
-
-
-def test_recorded_outages_come_in_the_order_in_which_they_were_made(tmp_path):
-    for name, origin in (("a", 2.0), ("b", 1.0)):
-        (tmp_path / f"outage-{name}.json").write_text(to_json(outage(name, origin)), encoding="utf-8")
-    assert [each.name for each in recorded(tmp_path)] == ["b", "a"]

@@ -16,13 +16,13 @@ from analysis.facts import POSTGRESQL, Database, Moment, NodeSight, Outage
 from analysis.history.operation import READS, Act, Result
 from analysis.survival.quorum import judge_two_regions
 from analysis.survival.recovery import judge_nothing_lost
-from fixtures.serial import from_json, to_json
 from provision.outages import OutageError
 from scenarios.survival.experiments import Experiment, Victims
 from scenarios.survival.history import read_history
 from scenarios.survival.monitor import Seen
 from scenarios.survival.runner import Campaign, Unfit, not_ready
 from scenarios.survival.workload import Choices, Keys
+from storage.serialization import from_json, to_json
 from tests.unit.scenarios.survival.double import (
     CENTRE,
     EAST,

@@ -1,0 +1,30 @@
+"""Judge whether test pods of earlier runs remain in the clusters (NET-POD-014)."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+
+from analysis.core.formatting import gap_findings, listed, unseen_regions
+from analysis.core.plan import Plan
+from analysis.core.verdict import Finding, Verdict, conclude
+from analysis.facts import Inventory
+
+
+def judge_no_leftovers(plan: Plan, inventory: Inventory) -> Verdict:
+    """NET-POD-014: no test pod of an earlier run is there."""
+    by_region: defaultdict[str, list[str]] = defaultdict(list)
+    for pod in inventory.leftover_pods:
+        by_region[pod.region].append(f"{pod.namespace}/{pod.name}")
+    known = {node.region for node in inventory.nodes}
+    return conclude(
+        expected="no test pod of an earlier run is left in any cluster",
+        examined=sum(region.name in known for region in plan.regions),
+        what="clusters",
+        violations=[
+            Finding(f"cluster {region}", "no test pods of earlier runs", f"{len(names)}: {listed(sorted(names))}")
+            for region, names in sorted(by_region.items())
+        ],
+        gaps=gap_findings(inventory.gaps) + unseen_regions(plan, known, "its pods"),
+        cause="an earlier run ended before it could clean up" if by_region else None,
+        remedy="delete the pods, or let the next run sweep them once they have expired",
+    )

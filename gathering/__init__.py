@@ -1,0 +1,1 @@
+"""Fact gathering: from a live environment or a recording, once per run."""

@@ -1,0 +1,212 @@
+"""A live environment as the source of facts: bring it up, deploy the probe pods, observe, and clean up."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from datetime import timedelta
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from tenacity import Retrying, retry_if_result, wait_fixed
+
+from analysis.core.errors import RequirementInconclusive
+from analysis.core.fleet import Capability, Fleet
+from analysis.diagnosis.partition import Cuts
+from analysis.facts import Networks
+from gathering import database_readiness
+from provision.errors import ProvisionError
+from provision.outages import OutageError
+from provision.outages.journal import Journal, journal_of, run_journal, run_journals
+from provision.outages.probe_pods import ProbePods
+from provision.provider import Progress, Provider, allow_disruption, provider_for
+from storage.facts import facts_file, read_facts
+from storage.files import write_json, write_text
+from storage.run_folder import Run
+from storage.selection import read_selection
+from storage.serialization import from_json, to_json
+
+if TYPE_CHECKING:
+    from probes.runtime.deploy import ProbeSet
+    from probes.runtime.mesh import Mesh
+    from provision.environment.model import Environment
+
+READY_WITHIN = timedelta(seconds=90)
+"""How long an environment may take to become what its plan says; a lab needs seconds."""
+
+DATABASE_FAMILIES = frozenset({"database", "tls", "workloads"})
+"""Families that show a database as it is, which may have been started a moment ago."""
+
+LOOK_AGAIN = timedelta(milliseconds=100)
+"""How often nodes that are just starting are looked at."""
+
+
+class LiveSource:
+    """An environment that a provider brings up or attaches to, with probe pods placed in it."""
+
+    live = True
+
+    def __init__(
+        self,
+        environment: Environment,
+        *,
+        keep: bool = False,
+        disruption: str | None = None,
+        policy_sweep: str = "sample",
+    ) -> None:
+        self.environment = environment.name
+        self.title = f"{environment.name} (provider {environment.provider.kind}, profile {environment.profile})"
+        self._described = environment
+        self._keep = keep
+        self._disruption = disruption
+        self._policy_sweep = policy_sweep
+        self._undo: list[Callable[[], None]] = []
+        self._heal: Callable[[], object] = tuple
+        self._mesh: Mesh | None = None
+
+    @cached_property
+    def provider(self) -> Provider:
+        """Who brings this environment up."""
+        return provider_for(self._described)
+
+    def open(self, run: Run, progress: Progress) -> Fleet:
+        """Bring the environment up, and place the probes while its last parts become ready."""
+        folder = run.folder / "environment"
+        folder.mkdir(mode=0o700, exist_ok=True)
+        meanwhile = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meanwhile")
+        try:
+            described = self._described
+            needs = frozenset[Capability]().union(*(check.needs for check in read_selection(run)))
+            if Capability.DATABASE_WORKLOAD in needs:  # a provider that deploys the database also provides the login
+                needs |= {Capability.DATABASE}
+            if self._keep:
+                described = self.provider.lasting(described, progress=progress, needs=needs)
+            fleet = self.provider.up(described, folder=folder, progress=progress, needs=needs)
+            self._undo.append(lambda: self.provider.down(fleet))
+            journal = journal_of(fleet)
+            self._heal = journal.heal_abandoned
+            journal.heal()  # whatever an earlier run left broken would be found broken by every check
+            if self._disruption is not None:
+                fleet = allow_disruption(fleet, self._disruption)
+            ready = meanwhile.submit(self.provider.wait_ready, fleet, READY_WITHIN)
+            self._place_probes(run, fleet, progress, environment_ready=ready)
+            progress.stage("routes and sessions")
+            ready.result()
+        finally:
+            meanwhile.shutdown(wait=False, cancel_futures=True)  # nobody who presses Ctrl-C waits for readiness
+        return fleet
+
+    def close(self, run: Run) -> None:
+        """Remove the probes and take the environment down, last made first; everything is tried."""
+        undo, self._undo = ([], []) if self._keep else (self._undo, [])
+        errors = []
+        # Healed first, and whatever is kept: the outage of a worker that died is still there.
+        for step in (self._heal, *reversed(undo)):
+            try:
+                step()
+            except Exception as error:
+                errors.append(error)
+        if self._mesh is not None:
+            run.retries.mkdir(exist_ok=True)
+            write_json(run.retries / f"{os.getpid()}.json", self._mesh.retries)
+            self._mesh.close()
+            self._mesh = None
+        if errors:
+            raise errors[0]
+
+    def settle(self, family: str, run: Run, fleet: Fleet, cuts: Callable[[], Cuts]) -> None:
+        """Wait for the database; one that cannot be whole is not asked, since each question would wait in vain."""
+        if family not in DATABASE_FAMILIES:
+            return
+        why = database_readiness.settle(run, self.mesh(run, fleet), self.probe_set(run), cuts)
+        if why and family == "database":
+            raise RequirementInconclusive(why)
+
+    def observe(self, family: str, run: Run, fleet: Fleet) -> object:
+        """Ask the provider about networks and the probes about everything else."""
+        if family == "networks":
+            return self.provider.networks(fleet)
+        from probes.observers import observe
+
+        facts: object = observe(family, self.mesh(run, fleet), self.probe_set(run))
+        return facts
+
+    def mesh(self, run: Run, fleet: Fleet) -> Mesh:
+        """Access to the clusters, for this process."""
+        if self._mesh is None:
+            from probes.runtime.mesh import Mesh
+
+            self._mesh = Mesh(fleet, run.id, lambda: self._networks(run, fleet))
+            self._mesh.sweep_width = self._policy_sweep
+        return self._mesh
+
+    def _networks(self, run: Run, fleet: Fleet) -> Networks:
+        """What the cloud says of the networks: as this run has it on file, else asked for now."""
+        known = facts_file(run.facts, "networks")
+        return read_facts(known, Networks) if known.exists() else self.provider.networks(fleet)
+
+    def probe_set(self, run: Run) -> ProbeSet:
+        """The probe pods that the controller placed."""
+        from probes.runtime.deploy import ProbeSet
+
+        return from_json(ProbeSet, run.probes.read_text(encoding="utf-8"))
+
+    def _place_probes(self, run: Run, fleet: Fleet, progress: Progress, environment_ready: Future[None]) -> None:
+        from probes.runtime import deploy, preflight
+        from probes.runtime.errors import ProbeError
+
+        try:
+            mesh = self.mesh(run, fleet)
+            progress.stage("rights of the verifier")
+            preflight.check(mesh)
+            deploy.sweep(mesh)
+            progress.stage("nodes")
+            wait_for_nodes(mesh, environment_ready)
+            progress.stage("probe pods")
+            journal = journal_probes(fleet, deploy.run_label(run.id))
+            placed = deploy.place(mesh, fleet.probes_per_node)
+
+            def remove() -> None:
+                deploy.remove(mesh, placed)
+                with suppress(OSError):
+                    journal.path.unlink()
+
+            self._undo.append(remove)
+            write_text(run.probes, to_json(deploy.wait_ready(mesh, placed)))
+        except ProbeError as error:
+            # An environment that has ended explains why its clusters no longer answer.
+            ended = environment_ready.exception() if environment_ready.done() else None
+            raise ended or ProvisionError(str(error), where=self.environment) from error
+
+
+def journal_probes(fleet: Fleet, run: str) -> Journal:
+    """Delete the probe pods of killed runs, and record this run so that `heal` or the next run can do the same.
+
+    Neither is a reason to stop: probe pods also expire, and a run must work with a read-only home directory.
+    """
+    for earlier in run_journals(fleet):
+        with suppress(OutageError):
+            earlier.heal_abandoned()
+    journal = run_journal(fleet, run)
+    remedies = tuple(ProbePods(handle.region, handle.kubeconfig, handle.context, run) for handle in fleet.clusters)
+    with suppress(OutageError):
+        journal.write(fleet.plan.name, f"run {run}", remedies)
+    return journal
+
+
+def wait_for_nodes(mesh: Mesh, environment_ready: Future[None]) -> None:
+    """Wait until every planned node is Ready, or the environment is said to be ready without it."""
+    from probes.runtime.deploy import is_ready
+
+    def nodes_ready() -> bool:
+        listed = mesh.each_region(lambda cluster: cluster.items("/api/v1/nodes"))
+        counts = {region: sum(map(is_ready, nodes)) for region, nodes in listed if isinstance(nodes, list)}
+        return all(counts.get(region.name, 0) >= region.node_count for region in mesh.fleet.plan.regions)
+
+    wait = Retrying(
+        retry=retry_if_result(lambda there: not there),
+        wait=wait_fixed(LOOK_AGAIN),
+    )
+    wait(lambda: environment_ready.done() or nodes_ready())

@@ -1,0 +1,86 @@
+"""Recordings: `--record` saves the facts of a run, and `--replay` uses them as its source."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+
+from analysis.core.errors import RequirementInconclusive
+from analysis.core.fleet import Fleet
+from analysis.diagnosis.partition import Cuts
+from gathering.source import Source
+from provision.provider import Progress
+from storage.facts import RECORDED, facts_file
+from storage.files import write_text
+from storage.manifest import Provenance, verify_manifest, write_manifest
+from storage.run_folder import Run
+from storage.serialization import from_json, to_json
+
+
+class RecordingError(Exception):
+    """A recording is missing, modified or in an unsupported format."""
+
+
+class Recording:
+    """The facts of an earlier run, kept by ``--record``; nothing is up and nothing can be reached."""
+
+    live = False
+
+    def __init__(self, folder: Path) -> None:
+        fleet = folder / "fleet.json"
+        if not fleet.is_file():
+            raise RecordingError(f"--replay {folder}: no recording there (it would hold fleet.json and facts/)")
+        self._folder = folder
+        try:
+            self.provenance = Provenance(folder, verify_manifest(folder))
+            self._fleet = from_json(Fleet, fleet.read_bytes())
+        except (OSError, ValueError) as error:
+            problem = str(error).splitlines()[0]
+            raise RecordingError(f"--replay {folder}: {problem}; replay an unmodified copy") from None
+        for path in sorted(folder.glob("facts/*.json")):
+            if path != (expected := facts_file(path.parent, path.stem)) and not expected.exists():
+                raise RecordingError(
+                    f"--replay {folder}: expected facts/{expected.name}, found {path.name}; "
+                    "compress it with gzip, or record again if an earlier version wrote it"
+                )
+        self.environment = self._fleet.plan.name
+        self.title = f"{self.environment} ({self.provenance.label})"
+
+    def open(self, run: Run, progress: Progress) -> Fleet:
+        """Copy the recorded facts into the run's folder, where every process looks for them."""
+        shutil.copytree(self._folder / "facts", run.facts, dirs_exist_ok=True)
+        return self._fleet
+
+    def close(self, run: Run) -> None:
+        """Nothing was opened."""
+
+    def settle(self, family: str, run: Run, fleet: Fleet, cuts: Callable[[], Cuts]) -> None:
+        """Nothing changes in a recording."""
+
+    def observe(self, family: str, run: Run, fleet: Fleet) -> object:
+        """Say that the recording lacks this family."""
+        raise RequirementInconclusive(f"the recording {self._folder} has no facts about {family}")
+
+
+def record(run: Run, fleet: Fleet, folder: Path) -> None:
+    """Keep the facts of a run for ``--replay``. How the clusters were reached is left out: it means nothing later."""
+    folder.mkdir(parents=True, exist_ok=True)
+    handles = tuple(replace(handle, kubeconfig="", context=handle.region) for handle in fleet.clusters)
+    kept = replace(fleet, clusters=handles, state_dir=None, outposts=(), database=None)
+    write_text(folder / "fleet.json", to_json(kept))
+    (folder / "facts").mkdir(exist_ok=True)
+    for pattern in RECORDED:
+        for earlier in (folder / "facts").glob(pattern):  # they would pass for what this run could not gather
+            earlier.unlink()
+        for facts in run.facts.glob(pattern):
+            shutil.copy(facts, folder / "facts" / facts.name)
+
+
+def seal(folder: Path, run: Run, source: Source) -> None:
+    """Write the manifest of a run folder or recording. A replay passes on the identity of the original run."""
+    if not isinstance(source, Recording):
+        write_manifest(folder, run.id, run.started)
+    elif original := source.provenance.manifest:
+        write_manifest(folder, original.run, original.start)

@@ -1,0 +1,51 @@
+"""Render compliance.md from templates/compliance.md.j2."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+
+from analysis.core.fleet import Fleet
+from reporting.coverage import by_area
+from reporting.gate import Gate
+from storage.evidence import EvidenceRecord
+
+EVIDENCE_FOLDER = "evidence"
+"""Where checks keep what only they saw, each in a folder of its own."""
+
+
+def render_markdown(data: dict[str, Any], gate: Gate, fleet: Fleet | None, problem: str | None) -> str:
+    """Render the page. `data` is the content of compliance.json; the other arguments are as in `Report`."""
+    from jinja2 import Environment, FileSystemLoader, StrictUndefined
+
+    environment = Environment(
+        loader=FileSystemLoader(Path(__file__).with_name("templates")),
+        autoescape=False,  # noqa: S701 - the page is Markdown
+        undefined=StrictUndefined,
+        trim_blocks=True,
+        lstrip_blocks=True,
+    )
+    environment.filters |= {"cell": _cell, "links": _links}
+    return environment.get_template("compliance.md.j2").render(
+        **data, untested=gate.untested_in_scope, ledger=gate.ledger, fleet=fleet, areas=by_area, problem=problem
+    )
+
+
+def _links(records: Iterable[EvidenceRecord]) -> str:
+    """Links to files of the run's folder; where several are in a folder of evidence, one to that."""
+    folders: dict[Path, list[Path]] = {}
+    for record in records:
+        path = Path(record.path)
+        folders.setdefault(path.parent, []).append(path)
+    return ", ".join(
+        f"[{len(files)} files]({folder}/)"
+        if len(files) > 1 and folder.parent.name == EVIDENCE_FOLDER
+        else ", ".join(f"[{file.name}]({file})" for file in files)
+        for folder, files in folders.items()
+    )
+
+
+def _cell(text: object) -> str:
+    """Text as it may stand in a cell of a Markdown table."""
+    return " ".join(str(text).split()).replace("|", "\\|").replace("<", "&lt;")

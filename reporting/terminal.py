@@ -1,0 +1,140 @@
+"""Terminal output: the summary of a run, and the failure message of a check."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Protocol
+
+from analysis.core.formatting import listed
+from analysis.core.verdict import Finding, Outcome, Verdict
+from analysis.diagnosis.contradictions import Contradiction
+from reporting.compliance import Report
+from reporting.diagnosis import root_cause_data
+from reporting.gate import WAIVER_LINE, Gate
+from storage.run_folder import instrument_retries
+
+SHOWN_ROWS = 20
+"""How many rows of one verdict the terminal shows; compliance.md holds them all."""
+
+SHOWN_PLACES = 4
+"""How many of the places where the root cause shows are named; the evidence holds them all."""
+
+SHOWN_EFFECTS = 8
+
+SHOWN_FINDINGS = 8
+"""How many findings the text shows; the evidence holds them all."""
+
+
+class Terminal(Protocol):
+    """An output stream with colours, such as pytest's terminal reporter."""
+
+    def write_line(self, line: str, **markup: bool) -> None:
+        """Write one line; `markup` is any of bold, red and yellow."""
+
+
+def print_summary(terminal: Terminal, report: Report) -> None:
+    """Print the result, the root cause, then what was violated, what could not be told, and the counts.
+
+    What follows from something else comes after what does not.
+    """
+    terminal.write_line(report.headline, bold=True)
+    ledger, problem = report.gate.ledger, report.problem
+    if problem:
+        terminal.write_line(problem, red=True)
+    _print_diagnosis(terminal, root_cause_data(ledger), report.contradictions)
+    for verdict, colour in ((Outcome.VIOLATED, "red"), (Outcome.INCONCLUSIVE, "yellow")):
+        rows = sorted((row for row in ledger.having(verdict) if row.reason != problem), key=lambda row: row.rank)
+        for row in rows[:SHOWN_ROWS]:
+            terminal.write_line(f"{row.requirement.id} {verdict.value}: {row.requirement.title}", **{colour: True})
+            if row.telling and row.telling.expected:
+                terminal.write_line(f"  expected  {row.telling.expected}")
+            terminal.write_line(f"  observed  {row.reason}")
+            if row.follows_from:
+                terminal.write_line(f"  follows from {', '.join(row.follows_from[:4])}")
+        if len(rows) > SHOWN_ROWS:
+            terminal.write_line(f"and {len(rows) - SHOWN_ROWS} more {verdict.value}")
+    _print_gate(terminal, report.gate)
+    cause = ledger.root_cause
+    if cause:
+        terminal.write_line(f"fix first: {cause.requirement} (layer: {cause.layer.value})", bold=True)
+    counts = ledger.counts
+    shown = ("violated", "inconclusive", "met", "waived", "not-tested", "not-applicable", "not-covered")
+    terminal.write_line(", ".join(f"{counts[verdict]} {verdict.replace('-', ' ')}" for verdict in shown), bold=True)
+    if retries := instrument_retries(report.run):
+        terminal.write_line(f"repeated requests and execs: {retries}")
+
+
+def _print_gate(terminal: Terminal, gate: Gate) -> None:
+    untested: dict[str, list[str]] = {}
+    for row in gate.untested_in_scope:
+        untested.setdefault(row.reason, []).append(row.requirement.id)
+    for reason, ids in untested.items():
+        terminal.write_line(f"in scope but not tested: {listed(ids)} ({reason})", yellow=True)
+    if untested:
+        terminal.write_line("  remedy    enable them, or list them in scope.exclude (docs/reference/gate.md)")
+    for waiver in gate.waiver_data:
+        terminal.write_line(f"waiver {WAIVER_LINE.format(**waiver)}", red=waiver["status"] == "expired")
+
+
+def _print_diagnosis(
+    terminal: Terminal, cause: dict[str, Any] | None, contradictions: tuple[Contradiction, ...]
+) -> None:
+    """Print the root cause, and where control plane and data path disagree."""
+    if cause is not None:
+        terminal.write_line(
+            f"root cause: {cause['requirement']} (layer: {cause['layer']}): {cause['title']}", red=True, bold=True
+        )
+        _line(terminal, "where", _few(cause["where"], SHOWN_PLACES, "; "))
+        _line(terminal, "observed", cause["observed"])
+        _line(terminal, "likely", cause["text"] if cause["text"] != cause["observed"] else "")
+        _line(terminal, "remedy", cause["remedy"])
+        _line(terminal, "explains", _few(cause["explains"], SHOWN_EFFECTS, ", "))
+    for contradiction in contradictions:
+        terminal.write_line(f"{contradiction.between} disagree: {contradiction.subject}", red=True)
+        _line(terminal, "control", contradiction.control)
+        _line(terminal, "data", contradiction.data)
+        _line(terminal, "likely", contradiction.meaning)
+        _line(terminal, "remedy", contradiction.remedy)
+
+
+def _line(terminal: Terminal, label: str, text: str) -> None:
+    if text:
+        terminal.write_line(f"  {label:<8}  {text}")
+
+
+def _few(items: list[str], limit: int, between: str) -> str:
+    shown = between.join(items[:limit])
+    return shown if len(items) <= limit else f"{shown}{between}and {len(items) - limit} more"
+
+
+def describe(requirement: str, verdict: Verdict, *, environment: str, evidence: Sequence[str], repeat: str) -> str:
+    """The text of a verdict: what was promised, what was seen, why probably, where to look, how to repeat it.
+
+    Args:
+        requirement: its id.
+        verdict: what the judge said.
+        environment: the environment's name.
+        evidence: names of files in the run folder.
+        repeat: the command that runs this check alone.
+    """
+    lines = [f"{requirement} {verdict.outcome.value} in {environment}"]
+    lines += _labelled("expected", verdict.expected)
+    lines += _labelled("observed", verdict.observed)
+    lines += _findings(verdict.findings)
+    lines += _labelled("likely", verdict.cause)
+    lines += _labelled("remedy", verdict.remedy)
+    lines += _labelled("evidence", ", ".join(evidence))
+    lines += _labelled("repeat", repeat)
+    return "\n".join(lines)
+
+
+def _labelled(label: str, text: str | None) -> list[str]:
+    return [f"  {label:<8}  {text}"] if text else []
+
+
+def _findings(findings: Sequence[Finding]) -> list[str]:
+    if len(findings) < 2:  # a single one is told in full by "observed"
+        return []
+    lines = [f"    {finding.subject}: expected {finding.expected}; observed {finding.observed}" for finding in findings]
+    hidden = len(lines) - SHOWN_FINDINGS
+    return lines if hidden <= 0 else [*lines[:SHOWN_FINDINGS], f"    and {hidden} more"]

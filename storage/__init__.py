@@ -1,0 +1,1 @@
+"""The files of a run folder or recording: their locations, formats and locks."""

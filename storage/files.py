@@ -1,0 +1,40 @@
+"""Atomic file writes with credentials redacted. A path that ends in .gz is compressed with gzip."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import secrets
+import zlib
+from pathlib import Path
+
+from kube.redaction import redact
+
+
+def write_json(path: Path, data: object) -> None:
+    """Write plain data as indented JSON; see `write_text`."""
+    write_text(path, json.dumps(data, indent=2) + "\n")
+
+
+def write_text(path: Path, text: str, *, verbatim: bool = False) -> None:
+    """Write UTF-8 text atomically. Credentials are redacted unless `verbatim`."""
+    content = (text if verbatim else redact(text)).encode()
+    if path.suffix == ".gz":
+        content = gzip.compress(content, compresslevel=6, mtime=0)  # no timestamp: equal text has an equal checksum
+    scratch = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
+    scratch.write_bytes(content)
+    scratch.replace(path)
+
+
+def read_bytes(path: Path) -> bytes:
+    """Read a file that `write_text` wrote, decompressed.
+
+    Raises:
+        OSError: the file cannot be read.
+        ValueError: the gzip stream is truncated or corrupt.
+    """
+    content = path.read_bytes()
+    try:
+        return gzip.decompress(content) if path.suffix == ".gz" else content
+    except (gzip.BadGzipFile, EOFError, zlib.error) as error:
+        raise ValueError(f"invalid gzip data: {error}") from error

@@ -1,0 +1,88 @@
+"""The identity of a run and the layout of its folder."""
+
+from __future__ import annotations
+
+import json
+import os
+import secrets
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+
+
+@dataclass(frozen=True)
+class Run:
+    """A run of the suites. Everything it writes is below `folder`.
+
+    Attributes:
+        id: the folder's name: UTC time stamp, environment, and a short random id.
+        folder: absolute.
+        started: when the controller began, UTC.
+    """
+
+    id: str
+    folder: Path
+    started: datetime
+
+    @property
+    def facts(self) -> Path:
+        """One JSON file per family of facts."""
+        return self.folder / "facts"
+
+    @property
+    def evidence(self) -> Path:
+        """One folder per check."""
+        return self.folder / "evidence"
+
+    @property
+    def selection(self) -> Path:
+        """What each process collected, so that a check whose worker dies is still known by its requirement."""
+        return self.folder / "selection"
+
+    @property
+    def fleet(self) -> Path:
+        """The fleet, once the environment is up."""
+        return self.folder / "fleet.json"
+
+    @property
+    def probes(self) -> Path:
+        """The probe pods, once they are placed."""
+        return self.folder / "probes.json"
+
+    @property
+    def retries(self) -> Path:
+        """How often each process had to try the instrument again, a file for each that reached into the environment."""
+        return self.folder / "retries"
+
+    @property
+    def shown(self) -> str:
+        """The folder as a person in the current folder would write it, where that is shorter."""
+        return min(os.path.relpath(self.folder), str(self.folder), key=len)
+
+
+def begin_run(reports: Path, environment: str) -> Run:
+    """Make the folder of a new run below `reports` and point `latest` there at it.
+
+    Args:
+        reports: absolute.
+        environment: the environment's name, for the folder's name.
+    """
+    started = datetime.now(UTC)
+    name = f"{started:%Y%m%dT%H%M%SZ}-{environment}-{secrets.token_hex(3)}"
+    run = Run(name, reports / name, started)
+    for folder in (run.folder, run.facts, run.evidence, run.selection):
+        folder.mkdir(parents=True)
+    point_latest_at(run.folder)
+    return run
+
+
+def point_latest_at(folder: Path) -> None:
+    """Let the link `latest` beside a run's folder lead to it."""
+    link = folder.parent / f".latest-{secrets.token_hex(4)}"
+    link.symlink_to(folder.name)
+    link.replace(folder.parent / "latest")
+
+
+def instrument_retries(run: Run) -> int:
+    """How often requests and execs had to be made again, by all processes of the run."""
+    return sum(json.loads(path.read_bytes()) for path in run.retries.glob("*.json"))
