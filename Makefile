@@ -73,10 +73,10 @@ plots: ## Draw what bench measured of growth (docs/internals/performance/*.svg)
 
 lab-up: ## Bring the lab NAME up and keep it
 	@tools/setup.sh
-	@$(PYTHON_BIN) -m provision up 'lab:$(PROFILE)' --name '$(NAME)' $(ARGS)
+	@$(PYTHON_BIN) -m meshproof lab up 'lab:$(PROFILE)' --name '$(NAME)' $(ARGS)
 
 lab-down: ## Take the lab NAME down
-	@$(PYTHON_BIN) -m provision down '$(NAME)'
+	@$(PYTHON_BIN) -m meshproof lab down '$(NAME)'
 
 schema: ## Write docs/reference/environment.schema.json again, after a change to the environment file's models
 	@tools/setup.sh

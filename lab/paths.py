@@ -37,7 +37,7 @@ class LabFolder:
 
     @property
     def verifier_kubeconfig(self) -> Path:
-        """The rights of docs/rbac.yaml and no more, for the suites."""
+        """Has only the permissions of `meshproof rbac`, for the suites."""
         return self.path / "verifier.kubeconfig"
 
     @property

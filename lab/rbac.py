@@ -1,22 +1,15 @@
-"""Who may do what in a cluster of the lab: the roles of the lab's components, and docs/rbac.yaml for the verifier."""
+"""RBAC objects of a lab cluster: for its components and for the verifier."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from pathlib import Path
 
-import yaml
-
-from analysis.core.plan import Cni
+from analysis.core.fleet import Capability, Fleet
+from analysis.core.plan import Cni, Plan
 from lab.kube.identities import CONTROLLER_MANAGER, KUBE_PROXY, NODE_AGENT
 from lab.kube.objects import KubeObject
-
-VERIFIER_MANIFEST = Path(__file__).resolve().parents[1] / "docs" / "rbac.yaml"
-DATABASE_MANIFEST = VERIFIER_MANIFEST.with_name("rbac-database.yaml")
-POLICY_MANIFEST = VERIFIER_MANIFEST.with_name("rbac-policy.yaml")
-
-_LABELS = {Cni.CALICO_BGP: "calico", Cni.CILIUM_CLUSTERMESH: "cilium", Cni.NATIVE: "native"}
-"""How docs/rbac.yaml labels what only one of them needs."""
+from probes.runtime.permissions import roles
+from probes.runtime.rbac import probe_namespace, rbac_objects
 
 _RBAC = "rbac.authorization.k8s.io"
 _READ = ("get", "list", "watch")
@@ -114,24 +107,10 @@ def component_roles(cni: Cni) -> list[KubeObject]:
     return objects
 
 
-def verifier_roles(cni: Cni) -> list[KubeObject]:
-    """The objects of docs/rbac.yaml and docs/rbac-policy.yaml, just as a user would apply them.
-
-    Args:
-        cni: the cluster's; what only another one needs is labelled so, and left out.
-    """
-    found: list[KubeObject] = []
-    for file in (VERIFIER_MANIFEST, POLICY_MANIFEST):
-        with file.open() as manifest:
-            found += [obj for obj in yaml.load_all(manifest, Loader=yaml.CSafeLoader) if obj]
-    return [obj for obj in found if (obj["metadata"].get("labels") or {}).get("meshproof/cni") in (None, _LABELS[cni])]
-
-
-def verifier_database_roles(namespace: str) -> list[KubeObject]:
-    """The objects of docs/rbac-database.yaml, as `kubectl -n NAMESPACE apply` makes them."""
-    with DATABASE_MANIFEST.open() as manifest:
-        found = [obj for obj in yaml.load_all(manifest, Loader=yaml.CSafeLoader) if obj]
-    return [obj | {"metadata": obj["metadata"] | {"namespace": namespace}} for obj in found]
+def verifier_roles(plan: Plan, region: str) -> list[KubeObject]:
+    """What `meshproof rbac` generates when every capability is enabled."""
+    fleet = Fleet(plan, "lab", clusters=(), capabilities=frozenset(Capability), outage_timer=True)
+    return [probe_namespace(fleet), *rbac_objects(fleet, roles(fleet, region, policy_dry_run=True))]
 
 
 def _cluster_role(name: str, rules: Sequence[_Rule]) -> KubeObject:

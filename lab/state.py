@@ -88,7 +88,7 @@ class Lab:
                 "this lab does not run",
                 where=self.state.name,
                 observed=f"it is {self.stage}",
-                remedy=f"python -m provision down {self.state.name}, then up again; "
+                remedy=f"meshproof lab down {self.state.name}, then up again; "
                 f"what it said last is in {self.folder.logs}",
             )
         return children[0]
@@ -140,7 +140,7 @@ def find_lab(name: str) -> Lab:
         f"no lab of that name{did_you_mean(name, labs)}",
         where=name,
         expected=f"one of the labs that there are: {known}",
-        remedy=f"python -m provision up lab:PROFILE --name {name}",
+        remedy=f"meshproof lab up lab:PROFILE --name {name}",
     )
 
 
@@ -160,7 +160,7 @@ def claim(name: str) -> LabFolder:
                 "a lab of that name is there already",
                 where=name,
                 observed=f"{lab.stage}, since {lab.state.created}",
-                remedy=f"use it, or python -m provision down {name}, or choose another --name",
+                remedy=f"use it, or meshproof lab down {name}, or choose another --name",
             )
         if folder.path.exists():
             shutil.rmtree(folder.path)

@@ -26,7 +26,7 @@ FOLLOWED = tuple(
 )
 """Where Calico Enterprise keeps which clusters one follows. Open-source Calico does not know the kind."""
 
-RBAC = "docs/rbac.yaml"
+RBAC = "the output of `meshproof rbac FILE`"
 
 
 def identify(handles: Iterable[ClusterHandle], cni: Cni) -> dict[str, str]:

@@ -88,7 +88,7 @@ class Pipeline:
                 f"this environment exists (run {', '.join(sorted(others))}), but its keys are not in {self.state.path}",
                 where=self.environment.name,
                 cause="it was provisioned from another machine",
-                remedy="copy that directory from there, use another name, or run `python -m provision down FILE`",
+                remedy="copy that directory from there, use another name, or run `meshproof down FILE`",
             )
         if run and found:
             self._require_resumable(run, found)
@@ -179,7 +179,7 @@ class Pipeline:
             problem = f"the environment expired at {run.expires}, and `reap` may delete it at any time"
         else:
             return
-        raise ProvisionError(problem, where=run.environment, remedy="run `python -m provision down FILE` first")
+        raise ProvisionError(problem, where=run.environment, remedy="run `meshproof down FILE` first")
 
     def _delete(self, resources: Iterable[Resource]) -> None:
         errors = []
@@ -189,9 +189,7 @@ class Pipeline:
             except ProvisionError as error:
                 errors.append(error)
         if errors:
-            raise CompoundError(
-                "resources are left, and may be billed; `python -m provision down FILE` retries", errors
-            )
+            raise CompoundError("resources are left, and may be billed; `meshproof down FILE` retries", errors)
 
     def _clusters(self, hosts: Mapping[str, tuple[Host, ...]]) -> list[ClusterSpec]:
         internal = (cidr for r in self.plan.regions for cidr in (r.network or r.node_cidr, r.pod_cidr, r.service_cidr))

@@ -31,7 +31,7 @@ class Drain:
 
         missing = lacking(self._mesh.cluster(pod.region), drain_rules(pod.namespace, pod.node))
         for rule in missing:
-            reason = f"the verifier may not {rule}, needed {rule.purpose}; docs/rbac.yaml grants it"
+            reason = f"the verifier may not {rule}, needed {rule.purpose}; see `meshproof rbac --disruption`"
             self._churn.miss(pod.region, f"{pod.node}, drained", reason)
         return not missing
 

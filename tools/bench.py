@@ -78,8 +78,8 @@ REGIONS = (2, 3, 5, 8)
 """The numbers of regions that growth is measured at."""
 
 _FIGURES = (
-    Figure("lab_up_s", "lab up: `python -m provision up`, all of it", "s", 3.0),
-    Figure("lab_down_s", "lab down: `python -m provision down`, nothing left", "s", 0.5),
+    Figure("lab_up_s", "lab up: `meshproof lab up`, all of it", "s", 3.0),
+    Figure("lab_down_s", "lab down: `meshproof lab down`, nothing left", "s", 0.5),
     Figure("lab_memory_mb", "memory of a lab with its 24 probe pods (PSS)", "MB", 600.0),
     Figure("probes_per_s", "TCP probes, 12 agents at once, pod to pod", "/s", 10_000.0, at_least=True),
     Figure("agent_vs_exec", "agents against one exec per probe, same answers", "x", 50.0, at_least=True),
@@ -137,8 +137,8 @@ def measure_lab_life(profile: str, runs: int, say: Say) -> Generator[Sample, Non
         name = f"bench-{os.getpid()}-life"
         say(f"run {run} of {runs}")
         try:
-            up = timed([sys.executable, "-m", "provision", "up", f"lab:{profile}", "--name", name])
-            yield {"lab_up_s": up, "lab_down_s": timed([sys.executable, "-m", "provision", "down", name])}
+            up = timed([sys.executable, "-m", "meshproof", "lab", "up", f"lab:{profile}", "--name", name])
+            yield {"lab_up_s": up, "lab_down_s": timed([sys.executable, "-m", "meshproof", "lab", "down", name])}
         finally:
             # Labs of the command line outlive the process that asked for them.
             for lab in state.all_labs():
@@ -208,8 +208,10 @@ def measure_database(profile: str, runs: int, say: Say) -> Generator[Sample, Non
         say(f"run {run} of {runs}")
         began = time.perf_counter()
         try:
-            timed([sys.executable, "-m", "provision", "up", f"lab:{profile}", "--name", name, "--database"])
-            status = subprocess.check_output([sys.executable, "-m", "provision", "status", name, "--json"], cwd=ROOT)
+            timed([sys.executable, "-m", "meshproof", "lab", "up", f"lab:{profile}", "--name", name, "--database"])
+            status = subprocess.check_output(
+                [sys.executable, "-m", "meshproof", "lab", "status", name, "--json"], cwd=ROOT
+            )
             lab = json.loads(status)
             kubectl = [str(Path(sys.executable).with_name("kubectl")), f"--kubeconfig={lab['kubeconfig']}"]
             for region in lab["regions"]:

@@ -26,6 +26,7 @@ CODE = (
     "fixtures",
     "kube",
     "lab",
+    "meshproof",
     "reporting",
     "scenarios",
     "probes",

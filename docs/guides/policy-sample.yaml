@@ -1,5 +1,5 @@
 # A GlobalNetworkPolicy as it was published, which looks as if it let two ports through between regions.
-# `python -m analysis.policy lint docs/guides/policy-sample.yaml` tells what it really does.
+# `meshproof policy lint docs/guides/policy-sample.yaml` tells what it really does.
 apiVersion: projectcalico.org/v3
 kind: GlobalNetworkPolicy
 metadata:

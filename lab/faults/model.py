@@ -36,7 +36,7 @@ class Finished:
 class Control(Protocol):
     """Full power over an environment: commands on its nodes, and its API with all rights.
 
-    A place is "REGION/NAME" as in `python -m provision exec`: a node, a pod, or "REGION/vpc" for the region's router.
+    A place is "REGION/NAME" as in `meshproof lab exec`: a node, a pod, or "REGION/vpc" for the region's router.
     Object paths are API paths ("/apis/crd.projectcalico.org/v1/ippools/default-ipv4-ippool").
     """
 

@@ -55,8 +55,7 @@ def objects(topology: LabTopology, region: LabRegion, secrets: list[KubeObject])
         storage_class() | {"provisioner": "kubernetes.io/no-provisioner"},
         *_for_real_controllers(database.objects(topology, region, plan, images.PAUSE, images.STAND_IN)),
         *(seed.demo_pod(node, number, images.PAUSE) for node, number in samples),
-        *rbac.verifier_roles(topology.cni),
-        *rbac.verifier_database_roles(home),
+        *rbac.verifier_roles(topology.plan, region.name),
         *remote_pods.policies(topology.plan, region.plan),
     ]
 

@@ -1,16 +1,17 @@
-"""What the probes may do in a cluster: the whole list, and why each entry is there.
+"""Every Kubernetes API permission that a run needs, with its purpose.
 
-`docs/rbac.yaml` and the two files beside it grant exactly these rules and a test keeps them equal. Secrets are read in
-the database's namespace alone. Only what disrupts writes outside the probe namespace, and dry runs of policies, which
-need the same right. What only one of the two CNIs has is asked for only where it is.
+`roles` is the single source for `meshproof rbac`, the preflight check and the lab's verifier account.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import product
 
+from analysis.core.fleet import Capability, Fleet
 from analysis.core.plan import Cni
+from analysis.formation.members import database_of
 
 CALICO_GROUPS = ("crd.projectcalico.org", "projectcalico.org")
 """Calico's objects are read in whichever of the two groups the cluster serves."""
@@ -97,6 +98,7 @@ DNS_NAMESPACE = "kube-system"
 COREDNS_CONFIG = "coredns"
 COREDNS_CUSTOM = "coredns-custom"
 COREDNS_DEPLOYMENT = "coredns"
+TIMER_ACCOUNT = "outage-timer"
 
 
 @dataclass(frozen=True)
@@ -125,6 +127,83 @@ class Rule:
         what = f"{kind}/{self.name}" if self.name else kind
         where = f"in namespace {self.namespace}" if self.namespace else "in the whole cluster"
         return f"{self.verb} {what} {where}"
+
+
+@dataclass(frozen=True)
+class Role:
+    """The rules of one feature, in any number of namespaces.
+
+    Attributes:
+        required: whether the preflight check refuses a run without it. Otherwise only its own checks are inconclusive.
+        account: the ServiceAccount in the probe namespace to which it is bound.
+    """
+
+    name: str
+    rules: tuple[Rule, ...]
+    required: bool = True
+    account: str = "verifier"
+
+
+def roles(
+    fleet: Fleet, region: str, calico_namespace: str = CALICO_NAMESPACES[0], *, policy_dry_run: bool = False
+) -> tuple[Role, ...]:
+    """The roles that the fleet's CNI and capabilities need in one region's cluster.
+
+    Args:
+        fleet: its clusters are not contacted.
+        region: selects the database namespace.
+        calico_namespace: where calico-node runs; ignored for other CNIs.
+        policy_dry_run: include `update` on all policies, because RBAC cannot allow only a dry run.
+    """
+    cni, enabled = fleet.plan.cni, fleet.effective_capabilities
+    agents = calico_namespace if cni is Cni.CALICO_BGP else CILIUM_NAMESPACE
+    database = database_of(fleet.plan).namespace(region)
+    needed = [
+        Role("verifier", cluster_rules(cni)),
+        Role("dns-reader", dns_rules()),
+        Role("prober", probe_rules(fleet.probe_namespace)),
+        Role("agent-reader", agent_rules(cni, agents)),
+        *_policy_roles(fleet, dry_run=policy_dry_run),
+    ]
+    if Capability.FEDERATION in enabled:
+        needed.append(Role("global-service", spanning_service_rules(cni, fleet.probe_namespace), required=False))
+    if Capability.DATABASE_PODS in enabled:
+        needed.append(Role("database-reader", database_rules(database)))
+    if {Capability.DATABASE_PODS, Capability.DATABASE_WORKLOAD} <= enabled:
+        needed.append(Role("workload-reader", workload_rules(database) + workload_cluster_rules()))
+        needed.append(Role("database-certificates", certificate_rules(database)))
+    if Capability.DISRUPTION in enabled:
+        needed += _disruption_roles(fleet, agents, database)
+    return tuple(needed)
+
+
+def _policy_roles(fleet: Fleet, *, dry_run: bool) -> Iterator[Role]:
+    if Capability.POLICY not in fleet.capabilities or fleet.plan.policy is None:
+        return
+    namespace = fleet.plan.policy.namespace or fleet.probe_namespace
+    yield Role("policy-tester", policy_rules(fleet.plan.cni, namespace) + selector_rules(fleet.probe_namespace))
+    if namespace != fleet.probe_namespace:
+        yield Role("policy-prober", probe_rules(namespace) + selector_rules(namespace))
+    if Capability.NODE_PROBES in fleet.capabilities:
+        yield Role("policy-node-ports", policy_entrance_rules(namespace), required=False)
+    if Capability.DISRUPTION in fleet.capabilities:
+        yield Role("temporary-policy", policy_disruption_rules(namespace))
+    if dry_run:
+        yield Role("policy-dry-run", policy_admission_rules(fleet.plan.cni), required=False)
+
+
+def _disruption_roles(fleet: Fleet, agents: str, database: str) -> Iterator[Role]:
+    rules = disruption_rules(fleet.plan.cni, agents) + dns_disruption_rules()
+    if Capability.DATABASE_PODS in fleet.capabilities:
+        rules += database_disruption_rules(database)
+    yield Role("disruptor", rules)
+    yield Role("drain-disruptor", drain_rules(fleet.probe_namespace), required=False)
+    if fleet.partition_image:
+        yield Role("partition", partition_rules(fleet.probe_namespace))
+    if fleet.outage_timer:
+        yield Role("outage-timer", timer_rules(fleet.probe_namespace))
+        scaling = tuple(rule for rule in rules if rule.resource.endswith("/scale"))
+        yield Role("scale-back", scaling, required=False, account=TIMER_ACCOUNT)
 
 
 def cluster_rules(cni: Cni) -> tuple[Rule, ...]:
@@ -371,12 +450,12 @@ def timer_rules(namespace: str) -> tuple[Rule, ...]:
     purpose = "for the Job that scales a workload back if the runner is lost (outages.timer)"
     return (
         *(Rule(verb, "batch", "jobs", namespace, purpose) for verb in ("create", "delete", "list")),
-        Rule("get", "", "serviceaccounts", namespace, purpose, "outage-timer"),
+        Rule("get", "", "serviceaccounts", namespace, purpose, TIMER_ACCOUNT),
     )
 
 
 def partition_rules(namespace: str) -> tuple[Rule, ...]:
-    """What `outages.partition_image` needs in the probe namespace; docs/rbac-partition.yaml grants it."""
+    """What `outages.partition_image` needs in the probe namespace."""
     purpose = "to partition a region (outages.partition_image)"
     return (
         *(Rule(verb, "batch", "jobs", namespace, purpose) for verb in ("create", "delete", "list", "patch")),

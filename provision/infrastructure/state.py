@@ -104,7 +104,7 @@ class StateDirectory:
             raise ProvisionError(
                 f"cannot read the state: {error}",
                 where=str(self._run),
-                remedy="delete this file and run `python -m provision down FILE`, which finds resources by their tags",
+                remedy="delete this file and run `meshproof down FILE`, which finds resources by their tags",
             ) from None
 
     def write_run(self, run: Run) -> Run:

@@ -1,7 +1,7 @@
 """Outages: a region lost on purpose, and healed whatever happens.
 
 Whoever makes an outage writes it down first, in a journal that outlives the process (`journal`), and so whoever comes
-next, a run or `python -m provision heal NAME`, heals what is found there before anything else. Where the provider can,
+next, a run or `meshproof heal NAME`, heals what is found there before anything else. Where the provider can,
 a dead-man timer in the environment heals it without anybody.
 """
 

@@ -151,7 +151,7 @@ class Api:
             f"the API server does not do {verb} {path}",
             where=self.region,
             observed=f"{status} {reason}" if status else reason,
-            remedy="docs/rbac.yaml and the two files beside it grant what outages need" if status == 403 else "",
+            remedy="apply the output of `meshproof rbac FILE --disruption`" if status == 403 else "",
         )
 
 

@@ -148,7 +148,7 @@ class Journal:
                 f"{entry.outage} could not be healed",
                 where=entry.environment,
                 observed="; ".join(errors),
-                remedy=f"python -m provision heal {entry.environment} tries again what is left",
+                remedy=f"meshproof heal {entry.environment} tries again what is left",
             )
         if left:
             return tuple(healed)

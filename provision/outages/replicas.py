@@ -92,7 +92,7 @@ def start_timer(fleet: Fleet, had: Replicas, delay: timedelta) -> None:
         initContainers=[python_container("check", *program)],
         containers=[python_container("timer", *program, str(had.replicas), str(delay.total_seconds()))],
     )
-    remedy = "apply the disruption roles of docs/rbac.yaml and docs/rbac-database.yaml, or set outages.timer: false"
+    remedy = "apply the output of `meshproof rbac FILE --disruption`, or set outages.timer: false"
     with connected(fleet.cluster(had.region)) as api:
         try:
             api.get(f"/api/v1/namespaces/{had.timer_namespace}/serviceaccounts/{TIMER_ACCOUNT}")

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class LabProvider:
-    """Brings a lab up for a run, or uses a named one that `python -m provision up` left running."""
+    """Brings a lab up for a run, or uses a named one that `meshproof lab up` left running."""
 
     name: str = "lab"
 
@@ -100,7 +100,7 @@ class LabProvider:
     def lasting(
         self, environment: Environment, *, progress: Progress, needs: frozenset[Capability] = frozenset()
     ) -> Environment:
-        """The named lab that it is, or a new one that has the environment's name; see `python -m provision list`.
+        """The named lab that it is, or a new one that has the environment's name; see `meshproof lab list`.
 
         Raises:
             ProvisionError: a lab of that name is there already, or the lab does not come up.
@@ -294,7 +294,7 @@ def _topology(environment: Environment, settings: LabSettings, *, database: bool
             "a lab cannot be given these figures: they follow from the number of regions and nodes",
             where=environment.name,
             remedy="start from the environment.yaml that "
-            f"`python -m provision up lab:{environment.profile} --name NAME` writes",
+            f"`meshproof lab up lab:{environment.profile} --name NAME` writes",
         )
     return topology
 

@@ -12,8 +12,8 @@ import psutil
 import pytest
 import yaml
 
-from provision import commands  # noqa: F401 - imported before any fork, so that no child has to
-from provision.__main__ import main
+from meshproof.cli import main
+from meshproof.commands import down, up  # noqa: F401 - imported before any fork, so that no child has to
 from provision.cloud import ec2
 from provision.environment.file import load_environment
 from provision.infrastructure.aws import resources

@@ -94,12 +94,12 @@ def design(monkeypatch, tmp_path):
 
 @contextmanager
 def on_aws(design, file):
-    """`provision up`, the caller's tests, `provision down`."""
+    """`meshproof up`, the caller's tests, `meshproof down`."""
     file.write_text(yaml.safe_dump(design | {"provider": {"kind": "aws", "account": ACCOUNT}}))
     with LabEc2().serving() as ec2, patch.dict(os.environ, ec2.environ):
-        assert python("-m", "provision", "up", file) == 0, ec2.bugs
+        assert python("-m", "meshproof", "up", file) == 0, ec2.bugs
         yield ec2
-        assert python("-m", "provision", "down", file) == 0
+        assert python("-m", "meshproof", "down", file) == 0
         assert not ec2.inventory()
         assert not ec2.bugs
 
@@ -135,13 +135,13 @@ def test_ssh(design, tmp_path):
     design |= {"provider": {"kind": "ssh", "hosts": hosts}, "ssh": login, "database": None, "policy": None}
     file.write_text(yaml.safe_dump(design))
     known_hosts.touch()
-    assert python("-m", "provision", "up", file) == 4
+    assert python("-m", "meshproof", "up", file) == 4
     known_hosts.write_text("".join(f"{n.public_address} {ssh_host(FOLDER, n).host_keys[0]}\n" for n in LAB.nodes))
 
     # A node of a foreign cluster is refused, and `down` leaves it alone.
     assert succeeds(last.name, "mkdir -p /var/lib/etcd/member")
-    assert python("-m", "provision", "up", file) == 4
-    assert python("-m", "provision", "down", file) == 0
+    assert python("-m", "meshproof", "up", file) == 4
+    assert python("-m", "meshproof", "down", file) == 0
     assert succeeds(last.name, "rmdir /var/lib/etcd/member")
 
     assert "NET-POD-003" in verify(file, "--requirement=NET-POD-003")  # provisions, verifies and tears down

@@ -7,7 +7,7 @@ import os
 import signal
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, redirect_stdout
 from datetime import timedelta
 
 import pytest
@@ -21,7 +21,7 @@ from lab.kubeadm import rootfs
 from lab.launcher import await_stage, launch
 from lab.stages import Stage
 from lab.topology import kubeadm
-from provision.__main__ import main
+from meshproof.cli import main
 from provision.environment.file import load_environment
 from provision.outages import OutageError, OutageOrder
 from provision.outages.replicas import deployment_away
@@ -103,11 +103,13 @@ def file(tmp_path_factory):
         patch.setenv("PATH", str(home), prepend=os.pathsep)
         patch.setenv("KUBECONFIG", str(lab.folder.path / "kubeconfig"))
         patch.setenv("KUBECACHEDIR", str(home / "cache"))
-        kubectl(EAST, "apply", "-f", str(ROOT / "docs/rbac-partition.yaml"))
         described = yaml.safe_load((lab.folder.path / "environment.yaml").read_text())
         del described["provider"]
         described["outages"] = {"partition_image": "python:3.12-slim"}  # the lab's image of that name has nft
         (home / "foreign.yaml").write_text(yaml.safe_dump(described))
+        with (home / "rbac.yaml").open("w") as manifest, redirect_stdout(manifest):
+            assert main(["rbac", str(home / "foreign.yaml"), "--region", EAST, "--disruption"]) == 0
+        kubectl(EAST, "apply", "-f", manifest.name)
         yield home / "foreign.yaml"
 
 
@@ -187,8 +189,7 @@ def test_a_timer_that_was_not_needed_is_removed(fleet):
 
 
 def test_nothing_is_scaled_down_if_the_timer_could_not_scale_it_back(outages):
-    unbind = json.dumps([{"op": "remove", "path": "/subjects/1"}])
-    kubectl(WEST, "patch", "rolebinding/meshproof-database-disruptor", "-n", WEST, "--type=json", "-p", unbind)
+    kubectl(WEST, "delete", "rolebinding/meshproof-scale-back", "-n", WEST)
     generation = ("get", "statefulset/cockroachdb", "-n", WEST, "-o=jsonpath={.metadata.generation}")
     before = kubectl(WEST, *generation)
     with pytest.raises(OutageError, match="403: Forbidden"):

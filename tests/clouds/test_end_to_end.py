@@ -12,7 +12,7 @@ from lab.state import find_lab
 from provision.outages.journaled import unwound_by_signals
 from tests.clouds.double import ROOT
 
-PROVISION = (sys.executable, "-m", "provision")
+LAB_COMMAND = (sys.executable, "-m", "meshproof", "lab")
 
 
 @pytest.mark.timeout(1200)
@@ -21,12 +21,12 @@ PROVISION = (sys.executable, "-m", "provision")
 )
 def test_end_to_end(name, option, tmp_path, monkeypatch):
     monkeypatch.setenv("MESHPROOF_HOME", str(tmp_path))
-    subprocess.run([*PROVISION, "up", "lab:kubeadm", "--name", "bare", "--until", "nodes", option], check=True)
+    subprocess.run([*LAB_COMMAND, "up", "lab:kubeadm", "--name", "bare", "--until", "nodes", option], check=True)
     try:
-        inside = [*PROVISION, "exec", "bare", "internet", "--", "env", f"--chdir={ROOT}"]
+        inside = [*LAB_COMMAND, "exec", "bare", "internet", "--", "env", f"--chdir={ROOT}"]
         scenario = [sys.executable, "-m", "pytest", "-qs", f"tests/clouds/inside_lab.py::test_{name}"]
         lab = f"LAB_FOLDER={find_lab('bare').folder.path}"
         with unwound_by_signals():
             subprocess.run([*inside, lab, *scenario, "--timeout=0", f"--basetemp={tmp_path / 'inside'}"], check=True)
     finally:
-        subprocess.run([*PROVISION, "down", "bare"], check=True)
+        subprocess.run([*LAB_COMMAND, "down", "bare"], check=True)

@@ -64,12 +64,12 @@ def contained(pytestconfig):
 
 
 @pytest.fixture(scope="session")
-def provision():
-    """Run `python -m provision` as a person would: `provision("list", "--json")`."""
+def meshproof():
+    """Run `meshproof` as a person would: `meshproof("lab", "list", "--json")`."""
 
     def run(*arguments, **options):
         return subprocess.run(
-            [sys.executable, "-m", "provision", *arguments],
+            [sys.executable, "-m", "meshproof", *arguments],
             cwd=PROJECT,
             capture_output=True,
             text=True,
@@ -107,11 +107,11 @@ def lab(home, request):
 
 
 @pytest.fixture(scope="session")
-def at(lab, provision):
+def at(lab, meshproof):
     """Run a command at a place of the shared lab: `at("us-east-1/node-1", "ip", "route")`."""
 
     def run(place, *command, **options):
-        return provision("exec", lab.state.name, place, "--", *command, **options)
+        return meshproof("lab", "exec", lab.state.name, place, "--", *command, **options)
 
     return run
 
@@ -129,11 +129,11 @@ def cilium_lab(home):
 
 
 @pytest.fixture(scope="session")
-def at_cilium(cilium_lab, provision):
+def at_cilium(cilium_lab, meshproof):
     """Run a command at a place of that lab: `at_cilium("eastus/node-1", "ip", "route")`."""
 
     def run(place, *command, **options):
-        return provision("exec", cilium_lab.state.name, place, "--", *command, **options)
+        return meshproof("lab", "exec", cilium_lab.state.name, place, "--", *command, **options)
 
     return run
 

@@ -108,7 +108,7 @@ def caller_seen_by(cilium_lab, at_cilium):
 
     def seen(pod, address, place):
         name = cilium_lab.state.name
-        serve = [sys.executable, "-m", "provision", "exec", name, pod, "--", "python3", "-c", SERVE]
+        serve = [sys.executable, "-m", "meshproof", "lab", "exec", name, pod, "--", "python3", "-c", SERVE]
         server = subprocess.Popen(serve, cwd=PROJECT)
         try:
             return at_cilium(place, "python3", "-c", KNOCK, address).stdout.strip()

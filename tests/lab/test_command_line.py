@@ -1,4 +1,4 @@
-"""`python -m provision`: what scripts rely on, and what people read when they have made a mistake."""
+"""`meshproof`: what scripts rely on, and what people read when they have made a mistake."""
 
 import json
 import os
@@ -26,10 +26,12 @@ def test_exec_is_root_of_the_lab(at):
     assert at("us-east-1/vpc", "ip", "link", "delete", "planted").returncode == 0
 
 
-def test_exec_enters_a_pods_network(at, lab, provision):
+def test_exec_enters_a_pods_network(at, lab, meshproof):
     address = next(
         pod["address"]
-        for pod in json.loads(provision("status", lab.state.name, "--json").stdout)["regions"]["us-east-1"]["pods"]
+        for pod in json.loads(meshproof("lab", "status", lab.state.name, "--json").stdout)["regions"]["us-east-1"][
+            "pods"
+        ]
         if pod["name"] == "demo-1-1"
     )
 
@@ -46,7 +48,7 @@ def test_bird_answers_on_a_node_where_calico_puts_its_socket(at):
 def test_shell_works_on_a_terminal(lab, pytestconfig):
     ours, theirs = pty.openpty()
     shell = subprocess.Popen(
-        [sys.executable, "-m", "provision", "shell", lab.state.name, "us-east-1/node-2"],
+        [sys.executable, "-m", "meshproof", "lab", "shell", lab.state.name, "us-east-1/node-2"],
         cwd=pytestconfig.rootpath,
         stdin=theirs,
         stdout=theirs,
@@ -67,16 +69,16 @@ def test_shell_works_on_a_terminal(lab, pytestconfig):
     assert b"10.0.1.11/24" in said
 
 
-def test_list_says_what_is_there(lab, provision):
-    listed = {each["name"]: each for each in json.loads(provision("list", "--json").stdout)}
+def test_list_says_what_is_there(lab, meshproof):
+    listed = {each["name"]: each for each in json.loads(meshproof("lab", "list", "--json").stdout)}
 
     assert listed[lab.state.name]["state"] == "ready"
     assert listed[lab.state.name]["environment"] == str(lab.folder.environment)
-    assert lab.state.name in provision("list").stdout
+    assert lab.state.name in meshproof("lab", "list").stdout
 
 
-def test_status_describes_every_node(lab, provision):
-    described = json.loads(provision("status", lab.state.name, "--json").stdout)
+def test_status_describes_every_node(lab, meshproof):
+    described = json.loads(meshproof("lab", "status", lab.state.name, "--json").stdout)
 
     assert described["state"] == "ready"
     assert described["kubeconfig"] == str(lab.folder.admin_kubeconfig)
@@ -92,15 +94,15 @@ def test_status_describes_every_node(lab, provision):
     ("arguments", "told"),
     [
         (["up", "lab:aws-calco", "--name", "x"], "did you mean 'lab:aws-calico'?"),
-        (["up", "lab:aws-calico", "--name", "X y"], "small letters"),
+        (["up", "lab:aws-calico", "--name", "X y"], "lowercase letters"),
         (["up", "lab:aws-calico", "--name", "x", "--regions", "9"], "2 to 8 regions, not 9"),
         (["up", "lab:aws-calico"], "--name"),
         (["down", "nobody"], "no lab of that name"),
-        (["frobnicate"], "invalid choice"),
+        (["frobnicate"], "No such command"),
     ],
 )
-def test_a_mistake_is_explained_and_exits_with_4(home, arguments, told, provision):
-    done = provision(*arguments)
+def test_a_mistake_is_explained_and_exits_with_4(home, arguments, told, meshproof):
+    done = meshproof("lab", *arguments)
 
     assert done.returncode == 4
     assert told in done.stderr
@@ -122,8 +124,8 @@ def test_a_place_that_is_not_there_is_answered_with_those_that_are(at, place, to
     assert told in done.stderr
 
 
-def test_a_second_lab_of_the_same_name_is_refused(lab, provision):
-    done = provision("up", "lab:aws-calico", "--name", lab.state.name)
+def test_a_second_lab_of_the_same_name_is_refused(lab, meshproof):
+    done = meshproof("lab", "up", "lab:aws-calico", "--name", lab.state.name)
 
     assert done.returncode == 4
     assert "there already" in done.stderr

@@ -14,12 +14,12 @@ WITHOUT_RIGHTS = "exec setpriv --bounding-set=-all --inh-caps=-all "
 
 @pytest.fixture
 def elsewhere(home, pytestconfig):
-    """Run `python -m provision` as root of a machine that is prepared by a shell script."""
+    """Run `meshproof` as root of a machine that is prepared by a shell script."""
     if USER_NAMESPACE_OPTION not in isolation():
         pytest.skip("this machine has no user namespaces to play other machines with")
 
     def run(preparation, *arguments):
-        command = [sys.executable, "-m", "provision", *arguments]
+        command = [sys.executable, "-m", "meshproof", "lab", *arguments]
         return subprocess.run(
             ["unshare", "--user", "--map-root-user", "sh", "-c", f'{preparation} "$@"', "sh", *command],
             cwd=pytestconfig.rootpath,

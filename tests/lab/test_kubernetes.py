@@ -300,26 +300,26 @@ def test_termination_is_asked_for_first(kubectl, manifest):
     assert kubectl("logs", "reader") == "bye\n"
 
 
-def test_a_deleted_pod_leaves_nothing(kubectl, provision, lab):
+def test_a_deleted_pod_leaves_nothing(kubectl, meshproof, lab):
     """Not even what it has sent to the background: no process, no namespace, no folder."""
     kubectl.apply(a_pod("leaver", a_shell("setsid sleep 31337 & trap '' TERM; while :; do sleep 1; done")))
     kubectl("wait", "--for=condition=Ready", "pod/leaver", WITHIN)
 
     def left():
         script = 'ls /run/netns /run/lab/pods | grep leaver; pgrep -f "sleep 3133[7]"; grep leaver /proc/mounts'
-        return provision("exec", lab.state.name, f"{EAST}/node-1", "--", "sh", "-c", script).stdout
+        return meshproof("lab", "exec", lab.state.name, f"{EAST}/node-1", "--", "sh", "-c", script).stdout
 
     assert "leaver" in left()
     kubectl("delete", "pod", "leaver", WITHIN)
     assert left() == ""
 
 
-def test_a_forced_deletion_ends_the_processes_too(kubectl, provision, lab):
+def test_a_forced_deletion_ends_the_processes_too(kubectl, meshproof, lab):
     kubectl.apply(a_pod("forced", a_shell("trap '' TERM; sleep 27182 & wait"), terminationGracePeriodSeconds=60))
     kubectl("wait", "--for=condition=Ready", "pod/forced", WITHIN)
     kubectl("delete", "pod", "forced", "--force", "--grace-period=0", WITHIN)
     script = 'for i in $(seq 50); do pgrep -f "sleep 2718[2]" >/dev/null || exit 0; sleep 0.1; done; exit 1'
-    assert provision("exec", lab.state.name, f"{EAST}/node-1", "--", "sh", "-c", script).returncode == 0
+    assert meshproof("lab", "exec", lab.state.name, f"{EAST}/node-1", "--", "sh", "-c", script).returncode == 0
 
 
 def test_a_deployment_rolls_forward_and_back(kubectl, manifest):

@@ -71,7 +71,7 @@ def all_processes(lab):
     return processes
 
 
-def test_killing_the_launching_process_ends_the_lab(home, provision, pytestconfig):
+def test_killing_the_launching_process_ends_the_lab(home, meshproof, pytestconfig):
     launcher = subprocess.Popen(
         [sys.executable, "-c", LAUNCH_AND_WAIT, "orphaned"],
         cwd=pytestconfig.rootpath,
@@ -87,7 +87,7 @@ def test_killing_the_launching_process_ends_the_lab(home, provision, pytestconfi
 
     assert_gone(processes)
     assert state.find_lab("orphaned").stage == "dead"
-    assert provision("down", "orphaned").returncode == 0
+    assert meshproof("lab", "down", "orphaned").returncode == 0
     assert not (home / "labs" / "orphaned").exists()
 
 
@@ -112,11 +112,11 @@ def test_the_host_sees_nothing_of_a_lab(home):
     assert not lab.folder.path.exists()
 
 
-def test_four_labs_stand_side_by_side(home, provision):
+def test_four_labs_stand_side_by_side(home, meshproof):
     labs = [start(name) for name in ("north", "east", "south", "west")]
     try:
         for lab in labs:
-            done = provision("exec", lab.state.name, "us-east-1/node-1", "--", "ping", "-c1", "-W2", "10.1.1.11")
+            done = meshproof("lab", "exec", lab.state.name, "us-east-1/node-1", "--", "ping", "-c1", "-W2", "10.1.1.11")
             assert done.returncode == 0
     finally:
         for lab in labs:
@@ -138,23 +138,23 @@ def test_a_part_that_dies_takes_the_lab_with_it_and_is_named(home):
     state.remove(lab)
 
 
-def test_up_stays_and_down_leaves_nothing(home, provision):
-    up = provision("up", "lab:aws-calico", "--name", "kept", "--regions", "2", "--nodes", "2")
+def test_up_stays_and_down_leaves_nothing(home, meshproof):
+    up = meshproof("lab", "up", "lab:aws-calico", "--name", "kept", "--regions", "2", "--nodes", "2")
     assert up.returncode == 0, up.stderr
     lab = state.find_lab("kept")
     processes = all_processes(lab)
 
     assert lab.stage == "ready"
     assert str(lab.folder.environment) in up.stdout
-    assert provision("down", "kept").returncode == 0
+    assert meshproof("lab", "down", "kept").returncode == 0
     assert_gone(processes)
     assert state.all_labs() == () or "kept" not in {each.state.name for each in state.all_labs()}
 
 
-def test_a_lab_that_is_only_claimed_cannot_be_entered_and_is_removed_with_its_launcher_alive(home, provision):
+def test_a_lab_that_is_only_claimed_cannot_be_entered_and_is_removed_with_its_launcher_alive(home, meshproof):
     state.claim("claimed")
 
-    entered = provision("exec", "claimed", "us-east-1/node-1", "--", "true")
+    entered = meshproof("lab", "exec", "claimed", "us-east-1/node-1", "--", "true")
     state.remove(state.find_lab("claimed"))
 
     assert (entered.returncode, entered.stderr) == (4, "claimed: this lab is only just being started\n")

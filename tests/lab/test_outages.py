@@ -299,17 +299,17 @@ def test_an_outage_whose_maker_was_killed_anywhere_is_healed_by_whoever_comes_ne
     assert point >= 10
 
 
-def test_the_command_line_tells_of_an_outage_and_heals_it(lab, outages, provision):
+def test_the_command_line_tells_of_an_outage_and_heals_it(lab, outages, meshproof):
     assert in_a_process_that_is_killed(outages, OutageOrder(OutageMode.ISOLATION, (LOST,)), 8)
     name = lab.state.name
-    assert "isolation of us-east-1" in provision("list").stdout
-    assert f"python -m provision heal {name}" in provision("list").stdout
-    assert "isolation of us-east-1" in json.loads(provision("status", name, "--json").stdout)["outage"]
+    assert "isolation of us-east-1" in meshproof("lab", "list").stdout
+    assert f"meshproof heal {name}" in meshproof("lab", "list").stdout
+    assert "isolation of us-east-1" in json.loads(meshproof("lab", "status", name, "--json").stdout)["outage"]
 
-    assert "isolation of us-east-1: over" in provision("heal", name).stdout
+    assert "isolation of us-east-1: over" in meshproof("heal", name).stdout
     assert left_behind(lab) == ""
-    assert "no outage" in provision("heal", name).stdout
-    assert "isolation" not in provision("list").stdout
+    assert "no outage" in meshproof("heal", name).stdout
+    assert "isolation" not in meshproof("lab", "list").stdout
 
 
 @pytest.mark.parametrize("mode", [OutageMode.POWER, OutageMode.HANG])
@@ -319,9 +319,9 @@ def test_the_timer_heals_when_nobody_comes(lab, outages, mode):
     becomes_true(lambda: left_behind(lab) == "")
 
 
-def test_an_outage_of_somebody_who_is_alive_is_left_to_them(outages, control, provision, lab):
+def test_an_outage_of_somebody_who_is_alive_is_left_to_them(outages, control, meshproof, lab):
     outages.begin(OutageOrder(OutageMode.ISOLATION, (LOST,)))
-    told = provision("heal", lab.state.name)
+    told = meshproof("heal", lab.state.name)
     assert told.returncode == OutageError.exit_code
     assert f"process {os.getpid()}" in told.stderr
     assert "outage" in left_behind(lab)

@@ -1,4 +1,4 @@
-"""docs/rbac.yaml in a cluster that enforces it: nothing in it is spare, and what is missing is named."""
+"""The generated RBAC manifest in a cluster that enforces it: nothing in it is spare, and what is missing is named."""
 
 from dataclasses import replace
 from itertools import product
@@ -31,28 +31,16 @@ from provision.provider import NoProgress, provider_for
 REGION = "us-east-1"
 RBAC = "/apis/rbac.authorization.k8s.io/v1"
 CALICO = Cni.CALICO_BGP
-CLUSTER_RULES = cluster_rules(CALICO)
-CALICO_RULES = [rule for rule in CLUSTER_RULES if rule not in cluster_rules(Cni.CILIUM_CLUSTERMESH)]
 POLICY_RULES = policy_rules(CALICO, "meshproof")
-POLICY_READER = [rule for rule in POLICY_RULES if rule.verb == "list" and rule.group not in CALICO_GROUPS]
 ROLES = {
-    f"{RBAC}/clusterroles/meshproof-verifier": [rule for rule in CLUSTER_RULES if rule not in CALICO_RULES],
-    f"{RBAC}/clusterroles/meshproof-calico-reader": [
-        *CALICO_RULES,
-        *(rule for rule in POLICY_RULES if rule.group in CALICO_GROUPS),
-    ],
-    f"{RBAC}/clusterroles/meshproof-policy-reader": POLICY_READER,
-    f"{RBAC}/namespaces/kube-system/roles/meshproof-dns-reader": dns_rules(),
-    f"{RBAC}/namespaces/meshproof/roles/meshproof-prober": (*probe_rules("meshproof"), POLICY_RULES[-1]),
-    f"{RBAC}/namespaces/calico-system/roles/meshproof-routing-reader": agent_rules(CALICO, "calico-system"),
-    f"{RBAC}/namespaces/calico-system/roles/meshproof-disruptor": disruption_rules(CALICO, "calico-system"),
-    f"{RBAC}/namespaces/kube-system/roles/meshproof-dns-disruptor": dns_disruption_rules(),
-    f"{RBAC}/namespaces/{REGION}/roles/meshproof-database-reader": (
-        *database_rules(REGION),
-        *workload_rules(REGION),
-    ),
-    f"{RBAC}/clusterroles/meshproof-workload-reader": workload_cluster_rules(),
-    f"{RBAC}/namespaces/{REGION}/roles/meshproof-database-disruptor": database_disruption_rules(REGION),
+    "verifier": cluster_rules(CALICO),
+    "policy-tester": POLICY_RULES,
+    "dns-reader": dns_rules(),
+    "prober": probe_rules("meshproof"),
+    "agent-reader": agent_rules(CALICO, "calico-system"),
+    "database-reader": database_rules(REGION),
+    "workload-reader": workload_rules(REGION) + workload_cluster_rules(),
+    "disruptor": disruption_rules(CALICO, "calico-system") + dns_disruption_rules() + database_disruption_rules(REGION),
 }
 
 
@@ -84,11 +72,13 @@ def test_the_shipped_roles_are_enough(verifier):
 
 
 @pytest.mark.parametrize(
-    ("path", "rule"),
-    [(path, rule) for path, rules in ROLES.items() for rule in rules if rule.group != CALICO_GROUPS[1]],
+    ("name", "rule"),
+    [(name, rule) for name, rules in ROLES.items() for rule in rules if rule.group != CALICO_GROUPS[1]],
     ids=str,
 )
-def test_a_rule_less_is_named_before_anything_is_made(lab, verifier, path, rule):
+def test_a_rule_less_is_named_before_anything_is_made(lab, verifier, name, rule):
+    kind = f"namespaces/{rule.namespace}/roles" if rule.namespace else "clusterroles"
+    path = f"{RBAC}/{kind}/meshproof-{name}"
     control = LabControl(lab.state.name)
     role = control.get(REGION, path)
     control.replace(REGION, path, without(role, rule))
@@ -99,8 +89,6 @@ def test_a_rule_less_is_named_before_anything_is_made(lab, verifier, path, rule)
             with pytest.raises(MissingPermissions) as caught:
                 preflight.check(verifier)
             assert str(rule) in str(caught.value)
-            database = rule.namespace == REGION
-            command = f"-n {REGION} apply -f docs/rbac-database.yaml" if database else "apply -f docs/rbac.yaml"
-            assert f"kubectl --context {REGION} {command}" in str(caught.value)
+            assert f"--region {REGION} --disruption | kubectl --context {REGION} apply" in str(caught.value)
     finally:
         control.replace(REGION, path, role)

@@ -38,7 +38,7 @@ class TimedLab:
         self._core, self._apps = client.CoreV1Api(api), client.AppsV1Api(api)
 
     def command(self, place, *command):
-        return [sys.executable, "-m", "provision", "exec", self._name, place, "--", *command]
+        return [sys.executable, "-m", "meshproof", "lab", "exec", self._name, place, "--", *command]
 
     def run(self, place, *command):
         done = subprocess.run(self.command(place, *command), cwd=PROJECT, capture_output=True, text=True, check=True)

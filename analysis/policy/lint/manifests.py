@@ -134,7 +134,7 @@ def _unreadable(file: str, text: str, error: yaml.YAMLError) -> Finding:
     line = min(mark.line, text.rstrip().count("\n")) + 1 if mark else 1
     if _TEMPLATE.search(text):
         found = finding("not-yaml", file, line, "", "this is a template, and no manifest yet")
-        return replace(found, remedy="lint what it makes: `helm template CHART | python -m analysis.policy lint -`")
+        return replace(found, remedy="lint what it makes: `helm template CHART | meshproof policy lint -`")
     problem = str(getattr(error, "problem", None) or error)
     found = finding("not-yaml", file, line, "", f"this cannot be read as YAML: {problem}")
     return replace(found, remedy=next((told for words, told in _MEANINGS.items() if re.search(words, problem)), ""))

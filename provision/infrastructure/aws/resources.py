@@ -92,7 +92,7 @@ def ensure(ec2: Ec2, run: Run, kind: Kind, name: str, **parameters: Any) -> Json
             raise ProvisionError(
                 f"{kind.name} {name} exists {len(found)} times",
                 observed=", ".join(item[kind.id_field] for item in found),
-                remedy="`python -m provision down FILE` deletes all of them",
+                remedy="`meshproof down FILE` deletes all of them",
             )
         return found[0] if found else None
 

@@ -20,9 +20,9 @@ from cryptography import x509
 from analysis.dns import coredns
 from analysis.facts import Database, DatabaseDoor, DatabaseNode, Dns, Endpoint, Gap, Presented, Tls
 from analysis.policy import model
-from analysis.policy.__main__ import main as policy_command
 from analysis.policy.decide import Evaluator
 from analysis.policy.read import ApiObject, world_from
+from meshproof.cli import main
 from probes.observers.dns.resolution import list_dns, questions_of, read_answer
 from probes.observers.formation.members import list_members
 from probes.observers.formation.workloads import observe_database_workloads
@@ -45,7 +45,7 @@ def policy(case, subject):
 def lint(manifest):
     with tempfile.TemporaryDirectory() as folder, contextlib.redirect_stdout(io.StringIO()) as printed:
         Path(folder, "policy.yaml").write_text(manifest)
-        code = policy_command(["lint", folder])
+        code = main(["policy", "lint", folder])
     output = printed.getvalue()
     return "ignored" if "no network policy" in output else "complains" if code else "clean", output
 

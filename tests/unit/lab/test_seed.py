@@ -3,11 +3,7 @@
 import json
 from ipaddress import IPv4Network
 
-import pytest
-
-from analysis.core.plan import Cni
 from lab import seed
-from lab.rbac import verifier_roles
 from lab.topology import aws_calico
 
 
@@ -78,9 +74,3 @@ def test_every_node_runs_calico_node_and_the_workload_asked_for():
     assert {"demo-1-1", "demo-1-2", "demo-3-2"} <= pods.keys()
     agents = [pod for pod in pods.values() if pod["metadata"]["namespace"] == "calico-system"]
     assert {pod["spec"]["nodeName"] for pod in agents} == {f"us-east-1-node-{n}" for n in (1, 2, 3)}
-
-
-@pytest.mark.parametrize(("cni", "name"), [(Cni.CALICO_BGP, "calico"), (Cni.CILIUM_CLUSTERMESH, "cilium")])
-def test_the_verifier_gets_the_shipped_roles_but_those_for_another_cni(cni, name):
-    labels = [role["metadata"].get("labels", {}).get("meshproof/cni") for role in verifier_roles(cni)]
-    assert set(labels) == {None, name}

@@ -15,11 +15,11 @@ from analysis.core.verdict import Outcome
 from analysis.dns import coredns
 from analysis.facts import Addressing
 from analysis.policy import model
-from analysis.policy.__main__ import main as policy_command
 from analysis.policy.decide import Evaluator
 from analysis.policy.read import ApiObject, world_from
 from analysis.policy.remainder.search import remainder
 from analysis.routing.ip_pools import judge_remote_pools
+from meshproof.cli import main
 from probes.observers.calico.addressing import read_pool
 from provision.addons import cockroachdb, dns, network_sets, policy, storage
 from provision.addons.stage import required_tools, with_database_access
@@ -170,7 +170,7 @@ def test_refusals_change_nothing(changes, existing, message, tmp_path):
 def test_the_linter_accepts_the_policy(kind, tmp_path):
     plan = sample(kind).plan()
     (tmp_path / "policy.json").write_text(json.dumps(*policy.policies(plan, plan.regions[0])))
-    assert policy_command(["lint", str(tmp_path / "policy.json")]) == 0
+    assert main(["policy", "lint", str(tmp_path / "policy.json")]) == 0
 
 
 def policy_world(kind, plan):

@@ -10,11 +10,12 @@ from textwrap import dedent
 
 import pytest
 
-from analysis.policy.__main__ import CLEAN, COMPLAINTS, USAGE, main
 from analysis.policy.lint.findings import CHECKS, Level
 from analysis.policy.lint.manifests import read_manifests
 from analysis.policy.lint.report import COLOURED, as_text
 from analysis.policy.lint.run import Linted, lint
+from meshproof.cli import main
+from meshproof.commands.policy import CLEAN, FINDINGS, USAGE
 from tests.unit.analysis.policy.vectors import document
 
 SAMPLE = Path(__file__).parents[4] / "docs/guides/policy-sample.yaml"
@@ -49,7 +50,7 @@ def run(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp
     monkeypatch.chdir(tmp_path)
 
     def command(*arguments: str) -> tuple[int, str]:
-        code = main(["lint", *arguments])
+        code = main(["policy", "lint", *arguments])
         printed = capsys.readouterr()
         return code, printed.out + printed.err
 
@@ -68,7 +69,7 @@ def told(*texts: str) -> list[tuple[str, int]]:
 def test_the_published_sample_is_explained(run: Run) -> None:
     code, text = run(str(SAMPLE))
     words = " ".join(text.split())
-    assert code == COMPLAINTS
+    assert code == FINDINGS
     assert "Four rules (ingress 1 and 2, egress 1 and 2) can never match" in words
     assert 'The label geography cannot be "us-east-2" and "us-west-1" at once: a label has one value.' in words
     assert '`geography == "us-east-2" || geography == "us-west-1"` was meant' in words
@@ -244,7 +245,7 @@ def test_objects_of_lists_and_of_later_documents_have_their_own_lines() -> None:
 def test_the_misspelt_field_is_told_with_what_was_meant(run: Run) -> None:
     Path("p.yaml").write_text(dedent(CALICO + "      ingress: [{action: Allow, desination: {}}]"), encoding="utf-8")
     code, text = run("p.yaml")
-    assert code == COMPLAINTS
+    assert code == FINDINGS
     assert "GlobalNetworkPolicy has no field spec.ingress[0].desination" in text
     assert "'destination' was meant." in text
 
@@ -376,7 +377,7 @@ def test_who_is_there_is_taken_into_account(run: Run) -> None:
     }
     Path("pods.json").write_text(json.dumps({"kind": "List", "items": [pod]}), encoding="utf-8")
     code, text = run(str(SAMPLE), "--endpoints", "pods.json")
-    assert code == COMPLAINTS
+    assert code == FINDINGS
     assert "nobody has the label geography" in text
     assert "Four rules" in text
 
@@ -384,7 +385,7 @@ def test_who_is_there_is_taken_into_account(run: Run) -> None:
 def test_json_has_everything_that_the_text_has(run: Run) -> None:
     code, text = run(str(SAMPLE), "--format", "json")
     report = json.loads(text)
-    assert code == COMPLAINTS
+    assert code == FINDINGS
     assert (report["objects"], report["errors"], report["warnings"], report["notes"]) == (1, 4, 1, 0)
     dead = [each for each in report["findings"] if each["check"] == "unsatisfiable-selector"]
     lines = SAMPLE.read_text(encoding="utf-8").splitlines()
@@ -396,7 +397,7 @@ def test_json_has_everything_that_the_text_has(run: Run) -> None:
 def test_sarif_has_what_the_standard_requires(run: Run) -> None:
     code, text = run(str(SAMPLE), "--format", "sarif")
     log = json.loads(text)
-    assert code == COMPLAINTS
+    assert code == FINDINGS
     assert log["version"] == "2.1.0"
     (one,) = log["runs"]
     rules = one["tool"]["driver"]["rules"]

@@ -1,6 +1,5 @@
 """Probe pods come, listen and go; what belongs to others, or to a run that is alive, is never touched."""
 
-import subprocess
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
@@ -9,6 +8,7 @@ import yaml
 
 from analysis.core.fleet import Capability
 from analysis.core.plan import Cni
+from meshproof.cli import main
 from probes.runtime import deploy, preflight
 from probes.runtime.errors import ApiError, MissingPermissions, ProbeError
 
@@ -229,21 +229,22 @@ def test_preflight_names_the_missing_rule_and_what_to_do(mesh, cluster, calico_p
     with pytest.raises(MissingPermissions) as caught:
         preflight.check(mesh)
     assert told in str(caught.value)
-    assert "docs/rbac.yaml | kubectl --context us-east-1 apply -f - " in str(caught.value)
+    assert "--calico-namespace kube-system | kubectl --context us-east-1 apply -f -" in str(caught.value)
 
 
 @pytest.mark.parametrize("namespace", ["kube-system", "calico-system"])
-def test_the_remedy_grants_permissions_where_calico_runs(mesh, cluster, calico_pods, namespace, pytestconfig):
+def test_the_remedy_grants_permissions_where_calico_runs(mesh, cluster, calico_pods, namespace, pytestconfig, capsys):
     """Real-Calico case 13: installed from its manifest, Calico has no namespace calico-system."""
     cluster.collections["/api/v1/pods"][0]["metadata"]["namespace"] = namespace
     cluster.denied_in.add(("create", "pods/exec", namespace))
     with pytest.raises(MissingPermissions) as caught:
         preflight.check(mesh)
     remedy = str(caught.value).partition("remedy")[2].strip()
-    applied = subprocess.check_output(["sh", "-c", f'kubectl() {{ cat "$5"; }}; {remedy}'], cwd=pytestconfig.rootpath)
+    file = str(pytestconfig.rootpath / "environments/minimal.yaml")
+    assert main([word.replace("FILE", file) for word in remedy.partition("|")[0].split()[1:]]) == 0
+    applied = capsys.readouterr().out
     places = {found["metadata"].get("namespace") for found in yaml.safe_load_all(applied)}
     assert places == {None, "meshproof", "kube-system", namespace}
-    assert remedy.replace("us-east-1", "CONTEXT") in (pytestconfig.rootpath / "docs/guides/attach.md").read_text()
 
 
 def test_a_missing_namespace_that_may_be_made_is_no_problem(mesh, cluster, calico_pods):
@@ -269,4 +270,4 @@ def test_preflight_asks_about_the_cni_that_is_there(make_mesh, cluster):
     cluster.denied.add(("list", "ciliumnodes"))
     with pytest.raises(MissingPermissions, match=r"list ciliumnodes\.cilium\.io") as caught:
         preflight.check(mesh)
-    assert "-l 'meshproof/cni!=calico,meshproof/disruption!=true'" in str(caught.value)
+    assert "meshproof rbac FILE --region us-east-1 | kubectl" in str(caught.value)

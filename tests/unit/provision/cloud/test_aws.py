@@ -12,7 +12,7 @@ from moto.server import ThreadedMotoServer
 from analysis.core.fleet import ClusterHandle, Fleet
 from analysis.core.verdict import Outcome
 from lab.topology import aws_calico
-from provision.__main__ import main
+from meshproof.cli import main
 from provision.cloud.aws import ask_aws
 from provision.cloud.aws_facts import networks_of
 from provision.cloud.file import read_cloud_file

@@ -10,7 +10,7 @@ import pytest
 
 from analysis.core.verdict import Outcome
 from lab.topology import aws_calico
-from provision.__main__ import main
+from meshproof.cli import main
 from provision.cloud.file import read_cloud_file
 from provision.environment.model import Environment
 from provision.environment.sections.provider import AttachSettings
@@ -232,6 +232,5 @@ def test_a_file_that_is_not_json_is_told(tmp_path, told, answered, capsys):
     assert "--output json" in capsys.readouterr().err
     assert main(["cloud-facts", str(tmp_path / "prod.yaml"), f"us-east-1={Path('nowhere')}"]) == 4
     assert "No such file" in capsys.readouterr().err
-    with pytest.raises(SystemExit, match="4"):
-        main(["cloud-facts", str(tmp_path / "prod.yaml"), "us-east-1"])
+    assert main(["cloud-facts", str(tmp_path / "prod.yaml"), "us-east-1"]) == 4
     assert "write us-east-1=FILE" in capsys.readouterr().err

@@ -12,7 +12,7 @@ import pytest
 from analysis.core.fleet import ClusterHandle, Fleet
 from analysis.core.verdict import Outcome
 from lab.topology import azure_cilium
-from provision.__main__ import main
+from meshproof.cli import main
 from provision.cloud import azure
 from provision.cloud.file import read_cloud_file
 from provision.environment.model import Environment

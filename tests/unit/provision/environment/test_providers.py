@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from analysis.core.plan import Encapsulation
-from provision.__main__ import main
+from meshproof.cli import main
 from provision.addons.stage import check_addons
 from provision.environment.file import load_environment
 from provision.errors import ProvisionError
@@ -65,8 +65,9 @@ def test_mistakes(provider, old, new, message, tmp_path, capsys):
     ("arguments", "message"),
     [
         (["down", str(SAMPLES / "minimal.yaml")], "provider attach has nothing to provision"),
-        (["up", "mesh.yaml", "--nodes", "2"], "applies to labs only"),
-        (["up", "mesh.yaml", "--until", "nodes"], "no such stage"),
+        (["up", "mesh.yaml", "--nodes", "2"], "No such option"),
+        (["up", "mesh.yaml", "--until", "nodes"], "is not one of"),
+        (["up", "lab:aws-calico"], "meshproof lab"),
     ],
 )
 def test_wrong_usage(arguments, message, capsys):

@@ -2,13 +2,12 @@
 
 import json
 import os
-from argparse import Namespace
 from dataclasses import asdict, replace
 
 import pytest
 
 from gathering.live import journal_probes
-from provision.__main__ import heal
+from meshproof.cli import main
 from provision.outages import probe_pods
 from provision.process import Process
 
@@ -27,7 +26,7 @@ class Api:
 
 
 @pytest.mark.parametrize(
-    "clean_up", [lambda fleet: heal(Namespace(name=fleet.plan.name)), lambda fleet: journal_probes(fleet, "next")]
+    "clean_up", [lambda fleet: main(["heal", fleet.plan.name]), lambda fleet: journal_probes(fleet, "next")]
 )
 @pytest.mark.parametrize("home", [None, "labs", "environments"])
 def test_only_the_pods_of_a_killed_run_are_deleted(fleet, connect, tmp_path, monkeypatch, clean_up, home):

@@ -315,7 +315,7 @@ def test_two_contexts_of_one_cluster_are_refused(attach: Attach) -> None:
     ("status", "said"),
     [
         (401, "does not accept the credentials"),
-        (403, "apply docs/rbac.yaml"),
+        (403, "meshproof rbac FILE"),
         (503, "503 Service Unavailable: the server says 503"),
     ],
 )

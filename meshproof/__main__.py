@@ -1,0 +1,7 @@
+"""Run the command from a clone: `python -m meshproof`."""
+
+import sys
+
+from meshproof.cli import main
+
+sys.exit(main())

@@ -1,0 +1,19 @@
+"""`meshproof down`: delete a provisioned environment."""
+
+from collections import Counter
+
+import click
+
+from meshproof.output import echo_tables
+from meshproof.provisioning import load_pipeline
+from provision.outages.journaled import unwound_by_signals
+
+
+@click.command()
+@click.argument("file", type=click.Path())
+def down(file: str) -> None:
+    """Delete every resource that is tagged as part of the environment of FILE."""
+    pipeline = load_pipeline(file)
+    with pipeline.state.locked(), unwound_by_signals():
+        deleted = Counter(each.kind for each in pipeline.down())
+    echo_tables(deleted, {pipeline.plan.name: "removed; nothing is left" if deleted else "nothing to remove"})

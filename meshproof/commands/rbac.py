@@ -1,0 +1,64 @@
+"""`meshproof rbac`: generate the least-privilege RBAC manifest for an environment file."""
+
+from pathlib import Path
+
+import click
+import yaml
+
+from analysis.core.fleet import Capability, Fleet
+from probes.runtime.permissions import CALICO_NAMESPACES, roles
+from probes.runtime.rbac import probe_namespace, rbac_objects
+from provision.environment.file import load_environment
+from provision.providers.attach import capabilities
+
+
+@click.command()
+@click.argument("file", type=click.Path(path_type=Path))
+@click.option("--region", metavar="NAME", help="The cluster. Required if the database namespace differs by region.")
+@click.option("--disruption", is_flag=True, help="Include what `run --allow-disruption` needs.")
+@click.option(
+    "--policy-dry-run",
+    is_flag=True,
+    help="Include `update` on all network policies, which the server-side dry runs of NET-POL-022 need.",
+)
+@click.option(
+    "--calico-namespace",
+    type=click.Choice(CALICO_NAMESPACES),
+    default=CALICO_NAMESPACES[0],
+    help="Where calico-node runs: kube-system if Calico was installed from its manifest.",
+)
+@click.option("--no-namespace", is_flag=True, help="Omit the probe Namespace, because you manage it yourself.")
+def rbac(
+    file: Path, region: str | None, disruption: bool, policy_dry_run: bool, calico_namespace: str, no_namespace: bool
+) -> None:
+    """Print the ServiceAccount, roles and bindings for the namespaces and features that FILE uses.
+
+    No cluster is contacted. Review the output, then pass it to `kubectl apply -f -`.
+    """
+    fleet = _planned_fleet(file, disruption)
+    by_region = {
+        each.name: roles(fleet, each.name, calico_namespace, policy_dry_run=policy_dry_run)
+        for each in fleet.plan.regions
+    }
+    choices = f"one of {', '.join(by_region)}"
+    if region is None and len(set(by_region.values())) > 1:
+        raise click.UsageError(f"The database namespace differs by region. Pass --region with {choices}.")
+    region = region or next(iter(by_region))
+    if region not in by_region:
+        raise click.BadParameter(f"{region!r} is not {choices}.", param_hint="--region")
+    objects = [] if no_namespace else [probe_namespace(fleet)]
+    objects += rbac_objects(fleet, by_region[region])
+    click.echo(yaml.safe_dump_all(objects, sort_keys=False, explicit_start=True, width=120), nl=False)
+
+
+def _planned_fleet(file: Path, disruption: bool) -> Fleet:
+    environment = load_environment(file, kubeconfigs=False)
+    return Fleet(
+        environment.plan(),
+        environment.provider.kind,
+        clusters=(),
+        capabilities=capabilities(environment).union([Capability.DISRUPTION] if disruption else []),
+        probe_namespace=environment.probes.namespace,
+        outage_timer=environment.outage_timer,
+        partition_image=environment.outages.partition_image,
+    )

@@ -1,0 +1,42 @@
+"""Start pytest on the suites, for `run` and `replay`."""
+
+import os
+import sys
+from collections.abc import Mapping, Sequence
+from typing import NoReturn
+
+import click
+
+from meshproof import ROOT
+
+PASS_THROUGH = {"ignore_unknown_options": True}
+
+REPORT_OPTIONS = (
+    click.Option(
+        ["--requirement"],
+        metavar="ID|AREA",
+        multiple=True,
+        help="Check only this requirement (NET-ADDR-003) or area (NET-ADDR). Repeatable.",
+    ),
+    click.Option(
+        ["--gate"], type=click.Choice(["must", "all"]), help="With all, SHOULD requirements decide the exit code too."
+    ),
+    click.Option(["--reports"], type=click.Path(file_okay=False), default="reports", help="Where to write reports."),
+)
+
+
+def exec_pytest(options: Mapping[str, str | bool | tuple[str, ...] | None], arguments: Sequence[str]) -> NoReturn:
+    """Replace this process with pytest, which so keeps the working directory, receives signals and sets the exit code.
+
+    Args:
+        options: values of long options, by click's parameter name.
+        arguments: passed on unchanged.
+    """
+    command = [sys.executable, "-P", "-m", "pytest", str(ROOT / "suites"), "-c", str(ROOT / "pytest.ini")]
+    for name, given in options.items():
+        flag = f"--{name.replace('_', '-')}"
+        values = given if isinstance(given, tuple) else (given,)
+        command += [flag if value is True else f"{flag}={value}" for value in values if value not in (None, False)]
+    # The cache and assertion rewriting would write into site-packages. The variable also reaches nested pytest runs.
+    os.environ["PYTEST_ADDOPTS"] = f"-p no:cacheprovider --assert=plain {os.environ.get('PYTEST_ADDOPTS', '')}"
+    os.execv(sys.executable, [*command, *arguments])  # noqa: S606
