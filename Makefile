@@ -2,7 +2,7 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup verify verify-all test test-clouds check prove sweep bench plots lab-up lab-down schema clean
+.PHONY: help setup verify verify-all test test-clouds check docs prove sweep bench plots lab-up lab-down schema clean
 
 PYTHON_BIN := .venv/bin/python
 PYTEST := $(PYTHON_BIN) -m pytest
@@ -48,12 +48,16 @@ test-clouds: ## Test provisioning: real boto3 and az against doubles, then end t
 	@tools/setup.sh --dev
 	@tools/test-clouds.sh $(ARGS)
 
-check: ## Lint, format, types and import directions
+check: docs ## Lint, format, types, import directions and the manual
 	@tools/setup.sh --dev
 	@.venv/bin/ruff check .
 	@.venv/bin/ruff format --check .
 	@.venv/bin/mypy
 	@.venv/bin/lint-imports --no-logo
+
+docs: ## Build the manual in site/; a broken link or anchor is an error
+	@tools/setup.sh --dev
+	@NO_MKDOCS_2_WARNING=1 $(PYTHON_BIN) -m mkdocs build
 
 prove: ## Plant every fault of the catalogue and see that it is found (reports/proof.md)
 	@tools/setup.sh --dev
@@ -84,5 +88,5 @@ schema: ## Write docs/reference/environment.schema.json again, after a change to
 
 clean: ## Remove reports and caches; .venv stays
 	@find . -path ./.venv -prune -o -name __pycache__ -type d -prune -exec rm -rf {} +
-	@rm -rf .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
+	@rm -rf site .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 	@find reports -mindepth 1 -maxdepth 1 ! -name README.md -exec rm -rf {} +

@@ -1,0 +1,66 @@
+site_name: meshproof
+strict: true
+use_directory_urls: false  # the site can be opened from disk
+
+# The site loads nothing from other hosts: no web fonts, no Mermaid, no repository statistics.
+theme:
+  name: material
+  font: false
+  features: [content.code.copy, navigation.sections]
+
+hooks: [tools/mkdocs_hooks.py]
+
+markdown_extensions:
+  - attr_list
+  - mkdocs-click
+  - pymdownx.superfences
+  - toc: {permalink: true}
+
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+not_in_nav: /reference/requirements/
+
+nav:
+  - index.md
+  - Guides:
+      - guides/attach.md
+      - guides/ci.md
+      - guides/cloud-facts.md
+      - guides/native-routing.md
+      - guides/outages.md
+      - guides/policy-lint.md
+      - guides/provisioning.md
+      - guides/lab.md
+      - guides/lab-kubeadm.md
+  - Reference:
+      - reference/cli.md
+      - reference/commands.md  # generated
+      - reference/environment.md
+      - reference/gate.md
+      - reference/reports.md
+      - reference/diagnosis.md
+      - reference/addons.md
+      - reference/requirements/index.md  # generated
+      - Areas:
+          - reference/areas/underlay.md
+          - reference/areas/routing.md
+          - reference/areas/mtu.md
+          - reference/areas/mtu-encapsulation.md
+          - reference/areas/dns.md
+          - reference/areas/formation.md
+          - reference/areas/survival.md
+          - reference/areas/policy.md
+          - reference/areas/tls.md
+  - Internals:
+      - internals/architecture.md
+      - internals/catalogue.md
+      - internals/bootstrap.md
+      - internals/history-checking.md
+      - internals/fault-injection.md
+      - internals/api-failure-sweep.md
+      - internals/performance.md
+      - internals/scalability.md
