@@ -30,7 +30,7 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
 
 
 def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, **_: object) -> str:
-    """Replace links to files outside docs/, which the site does not contain, with their paths. Warn if one is missing."""
+    """Replace links to files outside docs/, which the site lacks, with their paths. Warn if one is missing."""
     docs = Path(config.docs_dir).resolve()
 
     def replace(link: re.Match[str]) -> str:
@@ -86,7 +86,9 @@ def _link_names(text: str, catalogue: Catalogue) -> str:
     """Turn requirement ids and failure modes in backticks into links."""
     targets = {item.id: f"{item.id}.md" for item in catalogue.requirements}
     targets |= {name: f"failure-modes.md#{name}" for name in catalogue.failure_modes}
-    return re.sub(r"`([\w-]+)`", lambda code: f"[{code[1]}]({targets[code[1]]})" if code[1] in targets else code[0], text)
+    return re.sub(
+        r"`([\w-]+)`", lambda code: f"[{code[1]}]({targets[code[1]]})" if code[1] in targets else code[0], text
+    )
 
 
 def _command_reference() -> Iterator[str]:

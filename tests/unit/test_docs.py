@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 import re
+import shutil
 import sys
 from pathlib import Path
-from types import ModuleType
+from types import SimpleNamespace
 
 import pytest
+
+from analysis.core.catalogue import load_catalogue
+from analysis.core.verdict import Outcome
+from analysis.facts import Inventory, Node
+from lab.topology import aws_calico
 
 ROOT = Path(__file__).resolve().parents[2]
 OUTSIDE_THE_MANUAL = [ROOT / "README.md", ROOT / "CONTRIBUTING.md"]
@@ -49,16 +55,21 @@ def test_options_that_are_named_exist(page: Path, pytestconfig: pytest.Config) -
     assert named <= known
 
 
-def test_the_example_of_contributing_works(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The judge and its tests are run as they are printed; the check is compiled."""
-    judge, tests, check, *_ = re.findall(r"^```python\n(.*?)^```", (ROOT / "CONTRIBUTING.md").read_text(), re.M | re.S)
-    module = ModuleType("analysis.mtu.path_mtu")
-    exec(judge, module.__dict__)
-    monkeypatch.setitem(sys.modules, "analysis.mtu.path_mtu", module)
-    names: dict[str, object] = {}
-    exec(tests, names)
-    printed = [value for name, value in names.items() if name.startswith("test_") and callable(value)]
-    assert len(printed) == 3
-    for test in printed:
-        test()
-    compile(check, "CONTRIBUTING.md", "exec")
+def test_the_example_of_contributing_works(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    text = (ROOT / "CONTRIBUTING.md").read_text()
+    entry, *modules = re.findall(r"^```(?:yaml|python)\n(.*?)^```", text, re.M | re.S)
+    example = SimpleNamespace()
+    monkeypatch.setitem(sys.modules, "analysis.addressing.hostnames", example)
+    for module in modules:
+        exec(module, vars(example))
+    suites = shutil.copytree(ROOT / "suites", tmp_path / "suites", ignore=shutil.ignore_patterns("*.py*"))
+    with (suites / "addressing/requirements.yaml").open("a") as file:
+        file.write(entry)
+    [fault] = example.faults(aws_calico("lab"))
+    assert load_catalogue(suites).get(fault.requirement).layer is fault.layer
+
+    verdicts = []
+    for labels in ("ab", "aa", ""):
+        nodes = tuple(Node("east", "node", None, True, (("kubernetes.io/hostname", name),)) for name in labels)
+        example.test_hostname_labels_are_unique(SimpleNamespace(inventory=Inventory(nodes, (), ())), verdicts.append)
+    assert [verdict.outcome for verdict in verdicts] == [Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE]
