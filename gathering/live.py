@@ -154,8 +154,8 @@ class LiveSource:
         return from_json(ProbeSet, run.probes.read_text(encoding="utf-8"))
 
     def _place_probes(self, run: Run, fleet: Fleet, progress: Progress, environment_ready: Future[None]) -> None:
+        from kube.errors import ProbeError
         from probes.runtime import deploy, preflight
-        from probes.runtime.errors import ProbeError
 
         try:
             mesh = self.mesh(run, fleet)

@@ -14,11 +14,8 @@ from typing import Annotated, Any, Literal, TypeVar
 import yaml
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationError, ValidationInfo, model_validator
 
+from kube.errors import KubeconfigError
 from kube.redaction import register
-
-
-class KubeconfigError(Exception):
-    """A kubeconfig, or a credential that it refers to, cannot be used. The message holds no secret."""
 
 
 def _resolved(path: str, info: ValidationInfo) -> str:

@@ -19,13 +19,13 @@ from pydantic import AwareDatetime, Field, ValidationError
 from kube.config import (
     ClusterSettings,
     ExecSettings,
-    KubeconfigError,
     Secret,
     Settings,
     UserSettings,
     file_or_data,
     invalid_field,
 )
+from kube.errors import KubeconfigError
 from kube.redaction import register, register_variables
 
 PLUGIN_TIMEOUT = timedelta(seconds=60)

@@ -11,7 +11,7 @@ from urllib.parse import unquote
 
 from urllib3.util import Url, parse_url
 
-from kube.config import KubeconfigError
+from kube.errors import KubeconfigError
 from kube.redaction import register
 
 DEFAULT_PORTS = {"http": 80, "https": 443, "socks5": 1080, "socks5h": 1080}

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, TypeVar
 
 from analysis.core.errors import RequirementInconclusive
 from analysis.core.plan import Cni
-from probes.runtime.errors import ApiError
+from kube.errors import ApiError
 from provision.outages.replicas import deployment_away
 
 if TYPE_CHECKING:
-    from probes.cluster import Cluster
+    from kube.cluster import Cluster
     from probes.runtime.deploy import ProbePod
     from probes.runtime.mesh import Mesh
     from scenarios.pod_churn import Look

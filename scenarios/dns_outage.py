@@ -19,7 +19,7 @@ from probes.runtime.polling import poll
 from provision.outages.replicas import deployment_away
 
 if TYPE_CHECKING:
-    from probes.cluster import Cluster, KubeObject
+    from kube.cluster import Cluster, KubeObject
     from probes.runtime.deploy import ProbePod
     from probes.runtime.mesh import Mesh
     from scenarios.pod_churn import Look
@@ -68,7 +68,7 @@ class Nameservers:
         before = _servers(cluster)
         gone = before[:1] if only_one else before
         for pod in gone:
-            cluster.delete(f"/api/v1/namespaces/{DNS_NAMESPACE}/pods/{pod['metadata']['name']}")
+            cluster.delete(f"/api/v1/namespaces/{DNS_NAMESPACE}/pods/{pod['metadata']['name']}", grace_seconds=0)
         old = {pod["metadata"]["uid"] for pod in gone}
 
         def look(_cluster: Cluster, _observer: ProbePod) -> tuple[bool, str]:
@@ -86,8 +86,8 @@ class Nameservers:
         Raises:
             ProbeError: there is none, the API refused, or it did not come back in time.
         """
+        from kube.errors import DeadlineExceeded, PodGone
         from probes.runtime.deploy import ipv4_of
-        from probes.runtime.errors import DeadlineExceeded, PodGone
 
         cluster = self._mesh.cluster(region)
         namespace, pod, name = self._last_member(region)

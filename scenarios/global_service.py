@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from analysis.core.formatting import count
 
 if TYPE_CHECKING:
-    from probes.cluster import Cluster
+    from kube.cluster import Cluster
     from probes.runtime.deploy import ProbePod, ProbeSet
     from probes.runtime.mesh import Mesh
     from scenarios.pod_churn import Churn, Look

@@ -14,7 +14,7 @@ from probes.runtime.polling import poll
 
 if TYPE_CHECKING:
     from analysis.core.fleet import Outpost
-    from probes.cluster import Cluster
+    from kube.cluster import Cluster
     from probes.runtime.deploy import ProbePod, ProbeSet
     from probes.runtime.mesh import Mesh
 
@@ -79,7 +79,7 @@ class Peerings:
                 self._tell(router, "route", "replace", *words.split())
 
     def _router(self, region: str) -> Outpost:
-        from probes.runtime.errors import ProbeError
+        from kube.errors import ProbeError
         from probes.runtime.vantage_point import outpost
 
         router = outpost(self._mesh.fleet, Stand.ROUTER, region)
@@ -89,7 +89,7 @@ class Peerings:
 
     @staticmethod
     def _tell(router: Outpost, *words: str) -> str:
-        from probes.runtime.errors import ProbeError
+        from kube.errors import ProbeError
         from probes.runtime.vantage_point import run
 
         done = run(router, ["ip", *words], within=COMMAND_WITHIN)
@@ -109,8 +109,8 @@ class Peerings:
 
     def _ping(self, ends: dict[str, ProbePod]) -> list[tuple[str, str, ProbeOutcome, str]]:
         """Every end pings every other, all at once."""
+        from kube.errors import ProbeError
         from probes.runtime.agent_client import ask_probe, column
-        from probes.runtime.errors import ProbeError
 
         def ping(cluster: Cluster, source: ProbePod) -> list[tuple[ProbeOutcome, str]]:
             targets = [[str(target.address), 0, target.identity] for target in others(source)]

@@ -23,7 +23,7 @@ from kube.labels import churn_prefix
 from probes.runtime.polling import poll
 
 if TYPE_CHECKING:
-    from probes.cluster import Cluster
+    from kube.cluster import Cluster
     from probes.runtime.deploy import ProbePod, ProbeSet
     from probes.runtime.mesh import Mesh
     from storage.evidence import Evidence
@@ -132,8 +132,8 @@ class Churn:
         Raises:
             ProbeError: the API refused, or the pod is still there when the time is over.
         """
+        from kube.errors import DeadlineExceeded
         from probes.runtime.deploy import RUN
-        from probes.runtime.errors import DeadlineExceeded
 
         cluster = self._mesh.cluster(pod.region)
         path = f"/api/v1/namespaces/{pod.namespace}/pods"
@@ -307,9 +307,9 @@ class Churn:
         Raises:
             ProbeError: there is none, the API refused, or no other one runs when the time is over.
         """
+        from kube.errors import DeadlineExceeded, PodGone
         from probes.observers.calico.api import calico_node_pods
         from probes.observers.cilium.api import cilium_pods
-        from probes.runtime.errors import DeadlineExceeded, PodGone
 
         cluster, list_agents = self._mesh.cluster(region), self._of_cni(calico_node_pods, cilium_pods)
 

@@ -34,9 +34,9 @@ from rich.console import Console
 from rich.status import Status
 
 from analysis.policy.model import Engine
+from kube.errors import ProbeError
 from lab import state
 from lab.topology import SIMULATED
-from probes.runtime.errors import ProbeError
 from provision.errors import ProvisionError
 from provision.lab_options import AWS_CALICO
 

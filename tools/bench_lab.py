@@ -20,14 +20,14 @@ sys.path.insert(0, str(ROOT))
 
 from analysis.core.fleet import Capability, Fleet  # noqa: E402 - the path must be set first
 from gathering.cache import FactCache, Family  # noqa: E402
+from kube.cluster import Cluster  # noqa: E402
+from kube.errors import ProbeError  # noqa: E402
 from lab import launcher, state  # noqa: E402
 from lab.stages import Stage  # noqa: E402
 from lab.topology import TOPOLOGIES  # noqa: E402
-from probes.cluster import Cluster  # noqa: E402
 from probes.observers import observe  # noqa: E402
 from probes.runtime.agent_client import Operation, column, run_agent  # noqa: E402
 from probes.runtime.deploy import ProbePod, ProbeSet, deploy  # noqa: E402
-from probes.runtime.errors import ProbeError  # noqa: E402
 from probes.runtime.mesh import Mesh  # noqa: E402
 from provision.environment.file import load_environment  # noqa: E402
 from provision.provider import NoProgress  # noqa: E402

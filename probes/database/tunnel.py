@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import selectors
 import socket
-import ssl
 import threading
 from collections import defaultdict
 from collections.abc import Iterator
@@ -16,16 +15,12 @@ from datetime import timedelta
 from functools import cache
 from itertools import cycle
 from pathlib import Path
-from typing import Any
-
-import websocket
 
 from analysis.dns.config import zone_of
-from kube.client import STATUS, STDERR, STDIN, STDOUT
-from probes.cluster import exit_code
+from kube.errors import ProbeError
+from kube.exec import ExecStream, deadline_in
 from probes.database.relay import DATA, END, FRAME, OPEN
 from probes.runtime.deploy import ProbePod, ProbeSet
-from probes.runtime.errors import ExecFailed, ProbeError
 from probes.runtime.mesh import Mesh
 
 LOOPBACK = "127.0.0.1"
@@ -114,9 +109,7 @@ class _Tunnel(threading.Thread):
         self._ends = selectors.DefaultSelector()
         self._near: dict[int, tuple[Place, socket.socket]] = {}
         self._count = 0
-        self._stream: Any = None
-        self._wire: socket.socket | None = None
-        self._heard: dict[int, bytearray] = {}
+        self._stream: ExecStream | None = None
         self._waker, woken = socket.socketpair()
         self._ends.register(woken, selectors.EVENT_READ, None)
         self.start()
@@ -152,10 +145,10 @@ class _Tunnel(threading.Thread):
                 break
             try:
                 if not events and self._stream is not None:
-                    self._stream.ping()
+                    self._stream.ping(deadline_in(WITHIN))
                 for key, _ in events:
                     self._attend(key)
-            except (websocket.WebSocketException, OSError) as error:
+            except (ProbeError, OSError) as error:
                 self._lose(f"the way into {self._region} broke: {error}")
         self._lose("")
         for listener in self._doors.values():
@@ -169,7 +162,7 @@ class _Tunnel(threading.Thread):
         elif isinstance(key.data, int):
             self._from_client(key.data)
         elif key.data is self._stream:
-            self._from_relay()
+            self._from_relay(key.data)
 
     def _welcome(self, place: Place, door: socket.socket) -> None:
         near, _ = door.accept()
@@ -178,7 +171,7 @@ class _Tunnel(threading.Thread):
         try:
             if self._stream is None:
                 self._start_relay()
-        except (ProbeError, websocket.WebSocketException, OSError) as error:
+        except ProbeError as error:
             self.problems[place] = self._failure = str(error)
             near.close()
             return
@@ -201,18 +194,14 @@ class _Tunnel(threading.Thread):
             self._drop(number)
             self._tell(number, END, b"")
 
-    def _from_relay(self) -> None:
+    def _from_relay(self, stream: ExecStream) -> None:
         """Pass on what has come from the pod."""
-        while True:
-            opcode, frame = self._stream.recv_data_frame(control_frame=True)
-            if opcode == websocket.ABNF.OPCODE_CLOSE:
-                self._lose(_reason(bytes(self._heard[STDERR]), bytes(self._heard[STATUS])))
-                return
-            if opcode in (websocket.ABNF.OPCODE_BINARY, websocket.ABNF.OPCODE_TEXT) and len(frame.data) > 1:
-                self._heard.get(frame.data[0], bytearray()).extend(frame.data[1:])
-            if not (isinstance(self._stream.sock, ssl.SSLSocket) and self._stream.sock.pending()):
-                break  # what TLS has decrypted already is not announced by the selector
-        for number, kind, data in _frames(self._heard[STDOUT]):
+        stream.receive(deadline_in(WITHIN))
+        if stream.ended:
+            done = stream.wait(deadline_in(WITHIN))
+            last_line = done.stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
+            self._lose(last_line or f"the relay ended with {done.exit_code}")
+        for number, kind, data in _frames(stream.stdout):
             if number in self._near:
                 self._to_client(number, kind, data)
 
@@ -228,7 +217,8 @@ class _Tunnel(threading.Thread):
         self._drop(number)
 
     def _tell(self, number: int, kind: int, data: bytes) -> None:
-        self._stream.send_binary(bytes([STDIN]) + FRAME.pack(number, kind, len(data)) + data)
+        assert self._stream is not None
+        self._stream.write(FRAME.pack(number, kind, len(data)) + data, deadline_in(WITHIN))
 
     def _drop(self, number: int) -> None:
         _, near = self._near.pop(number)
@@ -242,11 +232,9 @@ class _Tunnel(threading.Thread):
         options = [f"{WITHIN.total_seconds():g}", f"{IDLE_AT_MOST.total_seconds():.0f}"]
         command = ["python3", "-ISc", BOOT.format(size=len(program)), *options]
         stream = self._mesh.cluster(self._region).start(pod.namespace, pod.name, command, within=WITHIN)
-        stream.settimeout(WITHIN.total_seconds())
-        stream.send_binary(bytes([STDIN]) + program)
-        self._heard = {STDOUT: bytearray(), STDERR: bytearray(), STATUS: bytearray()}
-        self._stream, self._wire = stream, stream.sock
-        self._ends.register(stream.sock, selectors.EVENT_READ, stream)
+        stream.write(program, deadline_in(WITHIN))
+        self._stream = stream
+        self._ends.register(stream, selectors.EVENT_READ, stream)
 
     def _lose(self, problem: str) -> None:
         """The relay is gone, and with it every connection; the next one starts another."""
@@ -254,10 +242,10 @@ class _Tunnel(threading.Thread):
         for number in tuple(self._near):
             self.problems[self._near[number][0]] = problem
             self._drop(number)
-        if self._wire is not None:
-            self._ends.unregister(self._wire)
-            self._stream.shutdown()
-            self._stream = self._wire = None
+        if self._stream is not None:
+            self._ends.unregister(self._stream)
+            self._stream.close()
+            self._stream = None
 
 
 def _frames(heard: bytearray) -> Iterator[tuple[int, int, bytes]]:
@@ -274,12 +262,3 @@ def _frames(heard: bytearray) -> Iterator[tuple[int, int, bytes]]:
 @cache
 def _relay() -> bytes:
     return Path(__file__).with_name("relay.py").read_bytes()
-
-
-def _reason(said: bytes, status: bytes) -> str:
-    """Why a relay ended."""
-    try:
-        code = exit_code(status)
-    except ExecFailed as error:
-        return str(error)
-    return said.decode("utf-8", "replace").strip().rpartition("\n")[2] or f"the relay ended with {code}"

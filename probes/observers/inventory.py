@@ -7,11 +7,11 @@ from ipaddress import IPv4Address
 from math import ceil
 
 from analysis.facts import Gap, Inventory, Node, Pod, Service
-from probes.cluster import Cluster, KubeObject
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ProbeError
 from probes.observers.load_balancers import balancer_addresses
 from probes.quantity import parse_quantity
 from probes.runtime.deploy import OWNED, RUN, ProbeSet, expired, ipv4_of, is_ready
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 COLLECTIONS = ("nodes", "pods", "services")

@@ -6,7 +6,7 @@ import socket
 from ipaddress import IPv4Address
 
 from analysis.core.cidr import read_address
-from probes.cluster import KubeObject
+from kube.cluster import KubeObject
 
 
 def balancer_addresses(service: KubeObject) -> tuple[list[IPv4Address], list[str]]:

@@ -10,13 +10,13 @@ from types import MappingProxyType
 
 from analysis.core.plan import RegionPlan
 from analysis.facts import Addressing, Block, ClusterIdentity, Components, Datapath, Gap, Link, MeshConfiguration, Pool
-from probes.cluster import Cluster, KubeObject
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ProbeError
 from probes.observers.dns.resolution import observe_forwards
 from probes.observers.inventory import FINISHED, read_pod
 from probes.observers.observer import Observer, joined
 from probes.observers.routing.kernel import observe_kernels
 from probes.runtime.deploy import ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 OVERLAY_DEVICE = re.compile(r"flannel[.-]|cilium_(vxlan|geneve)$|vxlan\.calico$|weave|genev_sys_")

@@ -14,9 +14,10 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, runtime_checkable
 
 from tenacity import RetryCallState, Retrying, retry_if_exception_type, stop_after_attempt, wait_random_exponential
 
-from probes.cluster import Answer, Completed
+from kube.errors import ExecFailed, ProbeError
+from kube.exec import Answer, Completed
 from probes.runtime.agent_bundle import agent_source
-from probes.runtime.errors import AgentCrashed, ExecFailed, ProbeError
+from probes.runtime.errors import AgentCrashed
 
 if TYPE_CHECKING:
     from probes.runtime.deploy import ProbePod

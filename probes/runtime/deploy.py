@@ -24,12 +24,12 @@ from tenacity import Retrying, retry_if_exception, stop_after_delay, wait_fixed
 from analysis.core.fleet import Capability, Fleet
 from analysis.core.plan import CLIENT, PolicyPlan
 from analysis.facts import Endpoint, Gap
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ApiError, ProbeError
 from kube.labels import OWNED as OWNED
 from kube.labels import ROLE as ROLE
 from kube.labels import RUN as RUN
-from probes.cluster import Cluster, KubeObject
 from probes.runtime.agent_client import Operation, run_agent
-from probes.runtime.errors import ApiError, ProbeError
 from probes.runtime.mesh import Mesh
 from probes.runtime.polling import poll
 
@@ -263,7 +263,7 @@ def sweep(mesh: Mesh) -> tuple[str, ...]:
         for place in namespaces(mesh.fleet):
             for pod in cluster.items(_pods_path(place), labelSelector=f"{OWNED}=true"):
                 if expired(pod):
-                    cluster.delete(_pod_path(place, pod["metadata"]["name"]))
+                    cluster.delete(_pod_path(place, pod["metadata"]["name"]), grace_seconds=0)
                     removed.append(f"{cluster.region}/{place}/{pod['metadata']['name']}")
         try:
             found = cluster.get(f"/api/v1/namespaces/{namespace}")

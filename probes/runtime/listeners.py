@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 
-from probes.cluster import Cluster
+from kube.cluster import Cluster
+from kube.errors import ProbeError
 from probes.runtime.agent_client import Operation, run_agent
 from probes.runtime.deploy import ProbePod
-from probes.runtime.errors import ProbeError
 
 
 def open_doors(

@@ -10,8 +10,8 @@ from typing import TypeVar
 
 from analysis.core.fleet import Fleet
 from analysis.facts import Networks
-from probes.cluster import EXECS_AT_ONCE, Cluster
-from probes.runtime.errors import ProbeError
+from kube.cluster import EXECS_AT_ONCE, Cluster
+from kube.errors import ProbeError
 
 T = TypeVar("T")
 R = TypeVar("R")

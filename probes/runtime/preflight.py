@@ -8,10 +8,11 @@ from http import HTTPStatus
 
 from analysis.core.fleet import Capability
 from analysis.core.plan import CLIENT, Cni
-from probes.cluster import Cluster
+from kube.cluster import Cluster
+from kube.errors import ApiError, ProbeError
 from probes.observers.calico.api import calico_group, calico_namespace
 from probes.runtime.deploy import namespaces
-from probes.runtime.errors import ApiError, MissingPermissions, ProbeError
+from probes.runtime.errors import MissingPermissions
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CALICO_GROUPS, CALICO_NAMESPACES, CILIUM_NAMESPACE, Rule, cluster_rules, roles
 from probes.runtime.selectors import pod_selectors

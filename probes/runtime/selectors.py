@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from http import HTTPStatus
 
 from analysis.policy.selectors.label_selector import Selector, matches, read_selector
+from kube.cluster import Cluster
+from kube.errors import ApiError, ProbeError
 from kube.labels import OWNED
-from probes.cluster import Cluster
-from probes.runtime.errors import ApiError, ProbeError
 from probes.runtime.permissions import POD_SELECTING
 
 

@@ -21,9 +21,9 @@ from pathlib import PurePath
 
 from analysis.core.fleet import Fleet, Outpost, Stand
 from analysis.facts import ProbeOutcome
-from probes.cluster import Answer, Completed, run_to_completion
+from kube.errors import DeadlineExceeded, ExecFailed
+from kube.exec import Answer, Completed, run_to_completion
 from probes.runtime.agent_client import AgentRun, Operation, run_agent
-from probes.runtime.errors import DeadlineExceeded, ExecFailed
 
 SSH = "ssh"
 SSH_FAILED = 255

@@ -12,7 +12,8 @@ from urllib.parse import urlsplit
 
 from analysis.core.plan import Cni, Encapsulation
 from analysis.core.suggestions import nearest
-from kube.config import Kubeconfig, KubeconfigError, read_kubeconfig
+from kube.config import Kubeconfig, read_kubeconfig
+from kube.errors import KubeconfigError
 from provision.environment.database_checks import check_database
 from provision.environment.errors import Location, Problem, one_of
 from provision.environment.gate_checks import check_gate

@@ -9,11 +9,11 @@ from typing import TypeVar
 
 from analysis.core.fleet import ClusterHandle
 from analysis.core.plan import Plan
+from provision.connection import connected
 from provision.errors import ProvisionError
 from provision.files import state_home
 from provision.infrastructure import OUTAGES_TAG
 from provision.outages import OutageError
-from provision.outages.api import connected
 from provision.outages.journal import Journal
 from provision.provider import NoProgress
 from provision.steps import Step, StepContext, StepRunner
@@ -45,8 +45,8 @@ def heal_before_attaching(journal: Journal, clusters: Iterable[ClusterHandle]) -
 
 def _nodes_ready(cluster: ClusterHandle, step: StepContext) -> bool:
     try:
-        with connected(cluster) as api:
-            nodes = api.get("/api/v1/nodes")["items"]
+        with connected(cluster, OutageError) as api:
+            nodes = api.items("/api/v1/nodes")
     except ProvisionError as error:
         step.log(str(error))
         return False

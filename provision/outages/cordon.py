@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from analysis.core.fleet import ClusterHandle, Fleet
+from kube.cluster import Cluster
+from provision.connection import connected
 from provision.outages import OutageError
-from provision.outages.api import Api, connected
 from provision.outages.journaled import journaled
 
 NODES = "/api/v1/nodes"
@@ -29,7 +30,7 @@ class Schedulable:
     def apply(self) -> str:
         """Uncordon it, unless somebody has done so meanwhile. Raises OutageError."""
         what = f"{self.region}: node {self.node}"
-        with connected(ClusterHandle(self.region, self.kubeconfig, self.context)) as api:
+        with connected(ClusterHandle(self.region, self.kubeconfig, self.context), OutageError) as api:
             if not is_cordoned(api, self.node):
                 return f"{what} is not cordoned"
             api.patch(f"{NODES}/{self.node}", {"spec": {"unschedulable": None}})
@@ -44,21 +45,22 @@ def node_cordoned(fleet: Fleet, region: str, node: str) -> Iterator[None]:
         OutageError: it is cordoned already, or the API refused.
     """
     handle = fleet.cluster(region)
-    with connected(handle) as api, journaled(fleet) as write_down:
-        if is_cordoned(api, node):
-            raise OutageError(
-                "a node that is to be cordoned is so already",
-                where=f"{region}: node {node}",
-                cause="somebody is draining it",
-                remedy=f"try again later, or kubectl --context {handle.context} uncordon {node}",
-            )
-        write_down(f"{node} of {region} cordoned", [Schedulable(region, handle.kubeconfig, handle.context, node)])
-        api.patch(f"{NODES}/{node}", {"spec": {"unschedulable": True}})
+    with journaled(fleet) as write_down:
+        with connected(handle, OutageError) as api:
+            if is_cordoned(api, node):
+                raise OutageError(
+                    "a node that is to be cordoned is so already",
+                    where=f"{region}: node {node}",
+                    cause="somebody is draining it",
+                    remedy=f"try again later, or kubectl --context {handle.context} uncordon {node}",
+                )
+            write_down(f"{node} of {region} cordoned", [Schedulable(region, handle.kubeconfig, handle.context, node)])
+            api.patch(f"{NODES}/{node}", {"spec": {"unschedulable": True}})
         yield
 
 
-def is_cordoned(api: Api, node: str) -> bool:
-    """Whether a node is there that takes no new pods. Raises OutageError."""
+def is_cordoned(api: Cluster, node: str) -> bool:
+    """Whether a node is there that takes no new pods. Raises ApiError."""
     # Listed, as the verifier may: to get a single node would be a right of its own.
-    found = api.get(NODES, fieldSelector=f"metadata.name={node}")["items"]
+    found = api.items(NODES, fieldSelector=f"metadata.name={node}")
     return any(each["spec"].get("unschedulable") for each in found)

@@ -8,8 +8,9 @@ from datetime import timedelta
 from tenacity import Retrying, retry_if_result, stop_after_delay, wait_fixed
 
 from analysis.core.fleet import Fleet
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ApiError
 from provision.outages import OutageError
-from provision.outages.api import Api, KubeObject
 
 LABEL = "meshproof/outage"
 START_TIMEOUT = timedelta(minutes=2)
@@ -35,8 +36,8 @@ def pod_template(fleet: Fleet, name: str, **spec: object) -> KubeObject:
     return {"metadata": {"labels": {LABEL: name}}, "spec": defaults | spec}
 
 
-def create_job(api: Api, namespace: str, name: str, **spec: object) -> None:
-    """Create a Job that is deleted, with all that it owns, as soon as it finishes. Raises OutageError."""
+def create_job(api: Cluster, namespace: str, name: str, **spec: object) -> None:
+    """Create a Job that is deleted, with all that it owns, as soon as it finishes. Raises ApiError."""
     metadata = {"name": name, "labels": {LABEL: name}}
     job = {
         "apiVersion": "batch/v1",
@@ -44,26 +45,26 @@ def create_job(api: Api, namespace: str, name: str, **spec: object) -> None:
         "metadata": metadata,
         "spec": {"ttlSecondsAfterFinished": 0, **spec},
     }
-    api.post(jobs_path(namespace), job)
+    api.create(jobs_path(namespace), job)
 
 
-def find_job(api: Api, namespace: str, name: str) -> KubeObject:
-    """The Job; {} if there is none. Raises OutageError."""
-    return next(iter(api.get(jobs_path(namespace), labelSelector=f"{LABEL}={name}")["items"]), {})
+def find_job(api: Cluster, namespace: str, name: str) -> KubeObject:
+    """The Job; {} if there is none. Raises ApiError."""
+    return next(iter(api.items(jobs_path(namespace), labelSelector=f"{LABEL}={name}")), {})
 
 
-def delete_job(api: Api, namespace: str, name: str) -> None:
-    """Delete the Job and all that it owns, if it exists. Raises OutageError."""
+def delete_job(api: Cluster, namespace: str, name: str) -> None:
+    """Delete the Job and all that it owns, if it exists. Raises ApiError."""
     try:
-        api.delete(f"{jobs_path(namespace)}/{name}", cascade=True)
-    except OutageError:
+        api.delete(f"{jobs_path(namespace)}/{name}")
+    except ApiError:
         if find_job(api, namespace, name):
             raise
 
 
-def outage_pods(api: Api, namespace: str, name: str) -> list[KubeObject]:
-    """The pods of `pod_template`. Raises OutageError."""
-    return list(api.get(f"/api/v1/namespaces/{namespace}/pods", labelSelector=f"{LABEL}={name}")["items"])
+def outage_pods(api: Cluster, namespace: str, name: str) -> list[KubeObject]:
+    """The pods of `pod_template`. Raises ApiError."""
+    return api.items(f"/api/v1/namespaces/{namespace}/pods", labelSelector=f"{LABEL}={name}")
 
 
 def is_running(pod: KubeObject) -> bool:
@@ -72,7 +73,7 @@ def is_running(pod: KubeObject) -> bool:
     return any("running" in each["state"] for each in statuses) and not pod["metadata"].get("deletionTimestamp")
 
 
-def wait_for_pods(api: Api, namespace: str, name: str, count: int, *, remedy: str) -> list[KubeObject]:
+def wait_for_pods(api: Cluster, namespace: str, name: str, count: int, *, remedy: str) -> list[KubeObject]:
     """Return the pods once `count` of them run.
 
     Raises:

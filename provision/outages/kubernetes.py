@@ -8,8 +8,9 @@ from functools import partial
 from analysis.core.fleet import Fleet, OutageMode
 from analysis.facts.outage import PodEnd
 from analysis.formation.members import database_of
-from provision.outages import PARTITION_MODES, OutageOrder
-from provision.outages.api import KubeObject, connected
+from kube.cluster import KubeObject
+from provision.connection import connected
+from provision.outages import PARTITION_MODES, OutageError, OutageOrder
 from provision.outages.journaled import Course, Prepare
 from provision.outages.partition import partition_course
 from provision.outages.pods import Doomed, all_ends, delete, find
@@ -67,7 +68,7 @@ class KubernetesOutages:
             doomed = [self._pods(region) for region in order.regions]
             kill_all(doomed)
             for had in remedies:
-                with connected(self._fleet.cluster(had.region)) as api:
+                with connected(self._fleet.cluster(had.region), OutageError) as api:
                     scale(api, had.path, 0)
             all_ends(doomed)
             return ()
@@ -95,6 +96,6 @@ class KubernetesOutages:
 
     def _pods(self, region: str, chosen: Callable[[KubeObject], bool] = lambda pod: True) -> Doomed:
         handle, namespace = self._fleet.cluster(region), self._plan.namespace(region)
-        with connected(handle) as api:
+        with connected(handle, OutageError) as api:
             selector = selector_of(api, workload_path(namespace, STATEFUL_SETS, self._plan.service))
         return find(handle, namespace, selector, chosen)

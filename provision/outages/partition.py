@@ -11,6 +11,7 @@ import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from datetime import timedelta
 from ipaddress import collapse_addresses
 from math import ceil
 from typing import ClassVar
@@ -18,16 +19,16 @@ from typing import ClassVar
 from analysis.core.fleet import ClusterHandle, Fleet, OutageMode
 from analysis.core.plan import Plan
 from analysis.facts.outage import PodEnd
+from kube.cluster import KubeObject
+from provision.connection import connected
 from provision.outages import OutageError, OutageOrder, jobs
-from provision.outages.api import KubeObject, connected
 from provision.outages.journaled import Course
 
 CONTAINER = "partition"
-EXEC_TIMEOUT = 30
-"""Seconds."""
+EXEC_TIMEOUT = timedelta(seconds=30)
 
 _IDLE = "trap 'nft delete table ip \"$0\"; exit 0' TERM; while :; do sleep 3600 & wait; done"
-_RUN_NFT = 'if error=$(printf "%s\\n" "$0" | nft -f - 2>&1); then echo ok; else set -f; echo $error; fi'
+_RUN_NFT = 'printf "%s\\n" "$0" | nft -f -'
 
 
 @dataclass(frozen=True)
@@ -49,7 +50,7 @@ class Partition:
 
     def apply(self) -> str:
         """Delete the table on every node, then the DaemonSet. Raises OutageError."""
-        with connected(self.handle) as api:
+        with connected(self.handle, OutageError) as api:
             pods = filter(jobs.is_running, jobs.outage_pods(api, self.namespace, self.name))
             _run_nft([(self, pod) for pod in pods], f"add table ip {self.name}\ndelete table ip {self.name}")
             jobs.delete_job(api, self.namespace, self.name)
@@ -66,12 +67,12 @@ def partition_course(fleet: Fleet, order: OutageOrder) -> Course:
 
     def harm() -> tuple[PodEnd, ...]:
         started = time.monotonic()
-        startup = (len(partitions) * jobs.START_TIMEOUT).total_seconds() + 2 * EXEC_TIMEOUT
+        startup = (len(partitions) * jobs.START_TIMEOUT + 2 * EXEC_TIMEOUT).total_seconds()
         pods = [(each, pod) for each in partitions for pod in _deploy(fleet, each, ceil(startup))]
         _run_nft(pods, ruleset(fleet.plan, order, name))
         lifetime = ceil(time.monotonic() - started + order.within.total_seconds()) + 1
         for each in partitions:
-            with connected(each.handle) as api:
+            with connected(each.handle, OutageError) as api:
                 api.patch(f"{jobs.jobs_path(each.namespace)}/{name}", {"spec": {"activeDeadlineSeconds": lifetime}})
         return ()
 
@@ -105,7 +106,7 @@ def _deploy(fleet: Fleet, partition: Partition, lifetime: int) -> list[KubeObjec
     """Start a pod on every node. A DaemonSet has no TTL, so a Job without pods owns it and expires in its place."""
     name, namespace, template = partition.name, partition.namespace, _pod_template(fleet, partition.name)
     unused = template | {"spec": template["spec"] | {"restartPolicy": "Never"}}
-    with connected(partition.handle) as api:
+    with connected(partition.handle, OutageError) as api:
         jobs.create_job(api, namespace, name, parallelism=0, activeDeadlineSeconds=lifetime, template=unused)
         uid = jobs.find_job(api, namespace, name)["metadata"]["uid"]
         owner = {"apiVersion": "batch/v1", "kind": "Job", "name": name, "uid": uid}
@@ -115,8 +116,8 @@ def _deploy(fleet: Fleet, partition: Partition, lifetime: int) -> list[KubeObjec
             "metadata": {"name": name, "labels": {jobs.LABEL: name}, "ownerReferences": [owner]},
             "spec": {"selector": {"matchLabels": {jobs.LABEL: name}}, "template": template},
         }
-        api.post(f"/apis/apps/v1/namespaces/{namespace}/daemonsets", daemon_set)
-        nodes = api.get("/api/v1/nodes", labelSelector="kubernetes.io/os=linux")["items"]
+        api.create(f"/apis/apps/v1/namespaces/{namespace}/daemonsets", daemon_set)
+        nodes = api.items("/api/v1/nodes", labelSelector="kubernetes.io/os=linux")
         remedy = "outages.partition_image needs sh, sleep and nft; the namespace must admit hostNetwork and NET_ADMIN"
         return jobs.wait_for_pods(api, namespace, name, len(nodes), remedy=remedy)
 
@@ -147,12 +148,13 @@ def _run_nft(pods: Sequence[tuple[Partition, KubeObject]], script: str) -> None:
     """Run an nft script in all pods concurrently; one failure does not stop the others. Raises OutageError."""
 
     def run(partition: Partition, pod: KubeObject) -> None:
-        path = f"/api/v1/namespaces/{partition.namespace}/pods/{pod['metadata']['name']}"
-        with connected(partition.handle) as api, api.executed(path, CONTAINER, ("sh", "-c", _RUN_NFT, script)) as shell:
-            output = shell.readline_stdout(timeout=EXEC_TIMEOUT)
-        if output != "ok":
+        name, command = pod["metadata"]["name"], ["sh", "-c", _RUN_NFT, script]
+        with connected(partition.handle, OutageError) as api:
+            done = api.exec(partition.namespace, name, command, within=EXEC_TIMEOUT, container=CONTAINER)
+        if done.exit_code:
+            output = " ".join(done.stderr.decode(errors="replace").split())
             where = f"{partition.region}: node {pod['spec']['nodeName']}"
-            raise OutageError("nft failed", where=where, observed=output or "no output")
+            raise OutageError("nft failed", where=where, observed=output or f"exit code {done.exit_code}")
 
     with ThreadPoolExecutor(max_workers=64) as pool:
         results = [pool.submit(run, *each) for each in pods]

@@ -7,11 +7,14 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import timedelta
+from http import HTTPStatus
 
 from analysis.core.fleet import ClusterHandle
 from analysis.facts.outage import PodEnd
+from kube.cluster import KubeObject
+from kube.errors import suppress_status
+from provision.connection import connected
 from provision.outages import OutageError
-from provision.outages.api import KubeObject, connected
 from provision.outages.replicas import listed, pods_of
 
 GONE_AFTER_GRACE = timedelta(seconds=60)
@@ -51,7 +54,7 @@ def find(handle: ClusterHandle, namespace: str, selector: str, chosen: Callable[
     Raises:
         OutageError: there are none, or the API refuses.
     """
-    with connected(handle) as api:
+    with connected(handle, OutageError) as api:
         pods, version = listed(api, namespace, selector)
     doomed = tuple(filter(chosen, pods))
     if not doomed:
@@ -69,9 +72,9 @@ def delete(doomed: Doomed, *, grace: int | None = None) -> None:
     Raises:
         OutageError: the API refuses.
     """
-    with connected(doomed.handle) as api:
+    with connected(doomed.handle, OutageError) as api:
         for pod in doomed.pods:
-            api.delete(f"{pods_of(doomed.namespace)}/{pod['metadata']['name']}", grace=grace)
+            api.delete(f"{pods_of(doomed.namespace)}/{pod['metadata']['name']}", grace_seconds=grace)
 
 
 def all_ends(doomed: Sequence[Doomed]) -> tuple[PodEnd, ...]:
@@ -94,7 +97,7 @@ def _ends(doomed: Doomed) -> list[PodEnd]:
     longest = max(map(_grace, doomed.pods), default=0.0)
     deadline = doomed.found + longest + GONE_AFTER_GRACE.total_seconds()
     found: list[PodEnd] = []
-    with connected(doomed.handle) as api:
+    with connected(doomed.handle, OutageError) as api:
         while left:
             remaining = timedelta(seconds=deadline - time.monotonic())
             if remaining <= timedelta():
@@ -106,18 +109,17 @@ def _ends(doomed: Doomed) -> list[PodEnd]:
                     observed=", ".join(str(pod["metadata"]["name"]) for pod in left.values()),
                     cause="their node does not answer",
                 )
-            for kind, pod in api.changes(pods_of(namespace), version, within=remaining, labelSelector=selector):
-                uid = pod["metadata"].get("uid")
-                if uid in left:
-                    left[uid] = pod
-                    if kind == "DELETED":
-                        found.append(_end(api.region, left.pop(uid), time.monotonic() - doomed.found))
-                if not left:
-                    break
-            else:  # the server ended the watch: what it did not tell, a new list does
-                there, version = listed(api, namespace, selector)
-                for uid in left.keys() - {pod["metadata"]["uid"] for pod in there}:
-                    found.append(_end(api.region, left.pop(uid), None))
+            with suppress_status(HTTPStatus.GONE):
+                for kind, pod in api.watch(pods_of(namespace), since=version, within=remaining, labelSelector=selector):
+                    if (uid := pod["metadata"]["uid"]) in left:
+                        left[uid] = pod
+                        if kind == "DELETED":
+                            found.append(_end(api.region, left.pop(uid), time.monotonic() - doomed.found))
+                    if not left:
+                        return found
+            there, version = listed(api, namespace, selector)  # the watch expired and may have missed deletions
+            for uid in left.keys() - {pod["metadata"]["uid"] for pod in there}:
+                found.append(_end(api.region, left.pop(uid), None))
     return found
 
 

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from http import HTTPStatus
 from typing import ClassVar
 
 from analysis.core.fleet import ClusterHandle
 from kube.labels import OWNED, ROLE, RUN, churn_prefix
+from provision.connection import connected
 from provision.outages import OutageError
-from provision.outages.api import connected
 from provision.outages.replicas import pods_of
 
 
@@ -30,15 +29,11 @@ class ProbePods:
 
     def apply(self) -> str:
         """Delete them. Raises OutageError."""
-        with connected(ClusterHandle(self.region, self.kubeconfig, self.context)) as api:
-            found = (pod["metadata"] for pod in api.get("/api/v1/pods", labelSelector=f"{OWNED}=true,{ROLE}")["items"])
+        with connected(ClusterHandle(self.region, self.kubeconfig, self.context), OutageError) as api:
+            found = (pod["metadata"] for pod in api.items("/api/v1/pods", labelSelector=f"{OWNED}=true,{ROLE}"))
             pods = [pod for pod in found if self._covers(pod["labels"].get(RUN, "")) and "deletionTimestamp" not in pod]
             for pod in pods:
-                try:
-                    api.delete(f"{pods_of(pod['namespace'])}/{pod['name']}")
-                except OutageError as error:
-                    if not error.observed.startswith(str(HTTPStatus.NOT_FOUND.value)):
-                        raise
+                api.delete(f"{pods_of(pod['namespace'])}/{pod['name']}")
         return f"{self.region}: {len(pods)} probe pods deleted"
 
     def _covers(self, run: str) -> bool:

@@ -11,9 +11,11 @@ from typing import ClassVar
 from tenacity import RetryError, Retrying, retry_if_result, stop_after_delay, wait_incrementing
 
 from analysis.core.fleet import ClusterHandle, Fleet
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ApiError
+from provision.connection import connected
 from provision.incluster import python_container
 from provision.outages import OutageError, jobs
-from provision.outages.api import Api, KubeObject, connected
 from provision.outages.journaled import journaled
 
 DEPLOYMENTS, STATEFUL_SETS = "deployments", "statefulsets"
@@ -58,7 +60,7 @@ class Replicas:
     def apply(self) -> str:
         """Scale it back, unless somebody has scaled it up meanwhile. Raises OutageError."""
         what = f"{self.region}: {self}"
-        with connected(ClusterHandle(self.region, self.kubeconfig, self.context)) as api:
+        with connected(ClusterHandle(self.region, self.kubeconfig, self.context), OutageError) as api:
             found = replicas_of(api, self.path)
             if not found:
                 scale(api, self.path, self.replicas)
@@ -93,12 +95,14 @@ def start_timer(fleet: Fleet, had: Replicas, delay: timedelta) -> None:
         containers=[python_container("timer", *program, str(had.replicas), str(delay.total_seconds()))],
     )
     remedy = "apply the output of `meshproof rbac FILE --disruption`, or set outages.timer: false"
-    with connected(fleet.cluster(had.region)) as api:
+    with connected(fleet.cluster(had.region), OutageError) as api:
         try:
             api.get(f"/api/v1/namespaces/{had.timer_namespace}/serviceaccounts/{TIMER_ACCOUNT}")
-        except OutageError as error:
+        except ApiError as error:
             what = f"the timer needs ServiceAccount {had.timer_namespace}/{TIMER_ACCOUNT}, so the outage was not made"
-            raise OutageError(what, where=had.region, observed=error.observed, remedy=remedy) from None
+            raise OutageError(
+                what, where=had.region, observed=f"{error.status or 'no response'}: {error.reason}", remedy=remedy
+            ) from None
         jobs.create_job(api, had.timer_namespace, had.timer, template=template)
         jobs.wait_for_pods(api, had.timer_namespace, had.timer, 1, remedy=remedy)
 
@@ -109,7 +113,7 @@ def present_replicas(handle: ClusterHandle, namespace: str, resource: str, name:
     Raises:
         OutageError: it has none that could be taken away, or the API refused.
     """
-    with connected(handle) as api:
+    with connected(handle, OutageError) as api:
         replicas = replicas_of(api, workload_path(namespace, resource, name))
     had = Replicas(handle.region, handle.kubeconfig, handle.context, namespace, resource, name, replicas)
     if not replicas:
@@ -131,29 +135,33 @@ def deployment_away(fleet: Fleet, region: str, namespace: str, name: str) -> Ite
         OutageError: it could not be scaled, or its pods did not go or come back in time.
     """
     handle = fleet.cluster(region)
-    with connected(handle) as api, journaled(fleet) as write_down:
+    with journaled(fleet) as write_down:
         had = with_timer(fleet, present_replicas(handle, namespace, DEPLOYMENTS, name))
         write_down(f"{name} of {region} scaled to zero", [had])
         start_timer(fleet, had, timedelta(minutes=3) + 4 * fleet.plan.budgets.convergence)
         try:
-            scale(api, had.path, 0)
-            _wait(api, had, "gone", lambda pods: not pods, GONE_WITHIN)
+            with connected(handle, OutageError) as api:
+                scale(api, had.path, 0)
+            _wait(handle, had, "gone", lambda pods: not pods, GONE_WITHIN)
             yield
         finally:
             had.apply()  # not left to the journal: whoever goes on needs pods that are ready
-            _wait(api, had, "back", lambda pods: sum(map(_serves, pods)) >= had.replicas, BACK_WITHIN)
+            _wait(handle, had, "back", lambda pods: sum(map(_serves, pods)) >= had.replicas, BACK_WITHIN)
 
 
-def _wait(api: Api, had: Replicas, what: str, done: Callable[[list[KubeObject]], bool], within: timedelta) -> None:
+def _wait(
+    handle: ClusterHandle, had: Replicas, what: str, done: Callable[[list[KubeObject]], bool], within: timedelta
+) -> None:
     """Wait until that can be said of a workload's pods. Raises OutageError."""
-    selector = selector_of(api, had.path)
     attempts = Retrying(
         wait=LOOK_AGAIN,
         stop=stop_after_delay(within.total_seconds()),
         retry=retry_if_result(lambda pods: not done(pods)),
     )
     try:
-        attempts(lambda: listed(api, had.namespace, selector)[0])
+        with connected(handle, OutageError) as api:
+            selector = selector_of(api, had.path)
+            attempts(lambda: listed(api, had.namespace, selector)[0])
     except RetryError as error:
         pods = error.last_attempt.result()
         raise OutageError(
@@ -169,18 +177,21 @@ def _serves(pod: KubeObject) -> bool:
     return conditions.get("Ready") == "True" and not pod["metadata"].get("deletionTimestamp")
 
 
-def replicas_of(api: Api, path: str) -> int:
-    """How many pods the workload at that path is to have. Raises OutageError."""
+def replicas_of(api: Cluster, path: str) -> int:
+    """How many pods the workload at that path is to have. Raises ApiError."""
     return int(api.get(f"{path}/scale")["spec"].get("replicas", 0))
 
 
-def scale(api: Api, path: str, replicas: int) -> None:
+def scale(api: Cluster, path: str, replicas: int) -> None:
     """Let the workload at that path have so many, and see that the API says so.
 
     Raises:
-        OutageError: the API refused, or says something else.
+        ApiError: a request failed.
+        OutageError: another controller changed the replicas back.
     """
-    api.put(f"{path}/scale", {**api.get(f"{path}/scale"), "spec": {"replicas": replicas}})
+    current = api.get(f"{path}/scale")
+    current["metadata"].pop("resourceVersion", None)  # unconditional: status updates would cause conflicts
+    api.update(f"{path}/scale", {**current, "spec": {"replicas": replicas}})
     found = replicas_of(api, path)
     if found != replicas:
         raise OutageError(
@@ -192,13 +203,13 @@ def scale(api: Api, path: str, replicas: int) -> None:
         )
 
 
-def selector_of(api: Api, path: str) -> str:
-    """The labels of the pods of the workload at that path, as a selector. Raises OutageError."""
+def selector_of(api: Cluster, path: str) -> str:
+    """The labels of the pods of the workload at that path, as a selector. Raises ApiError."""
     return str(api.get(f"{path}/scale")["status"]["selector"])
 
 
-def listed(api: Api, namespace: str, selector: str) -> tuple[list[KubeObject], str]:
-    """The pods with those labels, and the version that changes can be watched from. Raises OutageError."""
+def listed(api: Cluster, namespace: str, selector: str) -> tuple[list[KubeObject], str]:
+    """The pods with those labels, and the version that changes can be watched from. Raises ApiError."""
     found = api.get(pods_of(namespace), labelSelector=selector)
     return found["items"], str(found["metadata"]["resourceVersion"])
 

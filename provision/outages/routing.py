@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from analysis.core.fleet import Fleet
 from analysis.core.plan import Cni, RegionPlan
+from kube.cluster import Cluster
+from provision.connection import connected
 from provision.outages import OutageError
-from provision.outages.api import Api, connected
 from provision.outages.pods import Doomed, find
 
 SELECTORS = {Cni.CALICO_BGP: "k8s-app=calico-node", Cni.CILIUM_CLUSTERMESH: "k8s-app=clustermesh-apiserver"}
@@ -14,10 +15,9 @@ SELECTORS = {Cni.CALICO_BGP: "k8s-app=calico-node", Cni.CILIUM_CLUSTERMESH: "k8s
 def routing_pods(fleet: Fleet, region: str) -> Doomed:
     """Calico's agents on the region's route reflectors, or Cilium's clustermesh-apiserver. Raises OutageError."""
     handle, cni = fleet.cluster(region), fleet.plan.cni
-    with connected(handle) as api:
+    with connected(handle, OutageError) as api:
         namespaces = {
-            str(pod["metadata"]["namespace"])
-            for pod in api.get("/api/v1/pods", labelSelector=SELECTORS[cni]).get("items") or ()
+            str(pod["metadata"]["namespace"]) for pod in api.items("/api/v1/pods", labelSelector=SELECTORS[cni])
         }
         reflectors = _reflectors(api, fleet.plan.region(region)) if cni is Cni.CALICO_BGP else frozenset()
     if not namespaces:
@@ -30,9 +30,9 @@ def routing_pods(fleet: Fleet, region: str) -> Doomed:
     )
 
 
-def _reflectors(api: Api, region: RegionPlan) -> frozenset[str]:
+def _reflectors(api: Cluster, region: RegionPlan) -> frozenset[str]:
     """The names of the nodes that are planned to reflect routes."""
     if region.route_reflector_nodes or not region.route_reflector_selector:
         return frozenset(region.route_reflector_nodes)
-    nodes = api.get("/api/v1/nodes", labelSelector=region.route_reflector_selector).get("items") or ()
+    nodes = api.items("/api/v1/nodes", labelSelector=region.route_reflector_selector)
     return frozenset(str(node["metadata"]["name"]) for node in nodes)

@@ -8,14 +8,15 @@ is deleted by force (grace period 0) keep all the time that its spec gives them,
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import timedelta
 
-from websocket import WebSocketException
-
 from analysis.core.fleet import ClusterHandle
+from kube.cluster import KubeObject
+from kube.errors import ProbeError
+from kube.exec import ExecStream, deadline_in
+from provision.connection import connected
 from provision.outages import OutageError
-from provision.outages.api import ExecStream, KubeObject, connected
 from provision.outages.pods import Doomed
 
 WITHIN = timedelta(seconds=10)
@@ -37,10 +38,10 @@ def kill_all(doomed: Iterable[Doomed]) -> None:
     with ExitStack() as stack:
         shells = [stack.enter_context(_shell(each.handle, pod)) for each in doomed for pod in each.pods]
         for shell in shells:
-            shell.write_stdin("go\n")
+            shell.write(b"go\n", deadline_in(WITHIN))
         for shell in shells:
-            with suppress(WebSocketException, OSError):  # it ends with its container, and nobody may say goodbye
-                shell.wait(timeout=WITHIN.total_seconds())
+            with suppress(ProbeError):  # the stream may end with its container, without a status
+                shell.wait(deadline_in(WITHIN))
 
 
 @contextmanager
@@ -57,10 +58,10 @@ def _shell(handle: ClusterHandle, pod: KubeObject) -> Iterator[ExecStream]:
         )
     container = pod["spec"]["containers"][0]["name"]
     with (
-        connected(handle) as api,
-        api.executed(f"/api/v1/namespaces/{namespace}/pods/{name}", container, ("sh", "-c", SCRIPT)) as shell,
+        connected(handle, OutageError) as api,
+        closing(api.start(namespace, name, ["sh", "-c", SCRIPT], within=WITHIN, container=container)) as shell,
     ):
-        said = shell.readline_stdout(timeout=WITHIN.total_seconds())
+        said = shell.first_line(deadline_in(WITHIN))
         if said != READY:
             raise OutageError(
                 "the processes of a database pod cannot be killed",

@@ -17,10 +17,10 @@ from analysis.facts import DatabasePod, Gap, NameSample, NodeSight, PathSample, 
 from analysis.formation.members import database_of
 
 if TYPE_CHECKING:
-    from probes.cluster import Cluster, KubeObject
+    from kube.cluster import Cluster, KubeObject
+    from kube.errors import ProbeError
     from probes.database.interface import Database
     from probes.runtime.deploy import ProbeSet
-    from probes.runtime.errors import ProbeError
     from probes.runtime.mesh import Mesh
 
 KNOCK_EVERY = timedelta(milliseconds=250)
@@ -115,8 +115,8 @@ class ProbeLookout:
 
     def pods(self) -> tuple[DatabasePod, ...]:
         """See `Lookout.pods`."""
+        from kube.errors import ProbeError
         from probes.observers.formation.workloads import read_pods
-        from probes.runtime.errors import ProbeError
 
         database = self._mesh.fleet.plan.database
         assert database is not None, "the environment has a database, or nobody loses it"
@@ -129,9 +129,9 @@ class ProbeLookout:
 
     def logs(self) -> Mapping[str, str | ProbeError]:
         """See `Lookout.logs`."""
+        from kube.errors import ProbeError
         from probes.observers.formation.members import is_member
         from probes.observers.formation.workloads import database_container
-        from probes.runtime.errors import ProbeError
 
         plan = self._mesh.fleet.plan
         database, policy = database_of(plan), plan.policy or PolicyPlan((), ())
@@ -166,8 +166,8 @@ class ProbeLookout:
 
     def _keep(self, region: str, parts: tuple[str, ...], look: Callable[[str], None]) -> None:
         """Look until it is over, whatever goes wrong meanwhile; then tell what went wrong first."""
+        from kube.errors import ProbeError
         from probes.database.interface import DatabaseError
-        from probes.runtime.errors import ProbeError
 
         errors: list[str] = []
         while not self._over.is_set():

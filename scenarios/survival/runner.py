@@ -114,8 +114,8 @@ class Campaign:
 
     def __exit__(self, *_: object) -> None:
         """No client is left behind, nor what they worked on; a database that is not whole would not let go of it."""
+        from kube.errors import ProbeError
         from probes.database.interface import DatabaseError
-        from probes.runtime.errors import ProbeError
 
         if self._workload is not None:
             self._workload.stop()

@@ -15,7 +15,7 @@ import json, logging, sys, threading, warnings
 from pathlib import Path
 from analysis.core.fleet import ClusterHandle
 from double import DoubleSource
-from probes.cluster import Cluster
+from kube.cluster import Cluster
 from probes.observers.inventory import read_node
 from analysis.facts import Gap, Inventory
 

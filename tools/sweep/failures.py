@@ -9,11 +9,9 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, TypeAlias
 
-from urllib3.exceptions import TimeoutError as HttpTimeoutError
-
-from probes.cluster import Completed
+from kube.errors import ApiError, DeadlineExceeded, ExecFailed
+from kube.exec import Completed
 from probes.runtime.agent_client import MARK, read_result
-from probes.runtime.errors import ApiError, DeadlineExceeded, ExecFailed
 
 Failure: TypeAlias = Callable[[Any], Any]
 """A response is an HTTP body, a list of watch events, a `Completed`, an open stream, or an exception to raise."""
@@ -58,14 +56,14 @@ def _command_fails(name: str, response: Any) -> Any:
 
 def _stream_breaks(stream: Any) -> Any:
     """The stream is reset after ten frames."""
-    receive, left = stream.recv_data_frame, iter(range(10))
+    receive, left = stream.receive, iter(range(10))
 
-    def limited(**options: Any) -> Any:
+    def limited(deadline: float) -> Any:
         if next(left, None) is None:
-            raise ConnectionResetError(INJECTED)
-        return receive(**options)
+            raise ExecFailed(INJECTED)
+        return receive(deadline)
 
-    stream.recv_data_frame = limited
+    stream.receive = limited
     return stream
 
 
@@ -78,7 +76,7 @@ _LINES = {
     "half-of-the-lines": _cut(lambda data: b"".join(_half(data.splitlines(keepends=True)))),
     "last-line-lost": _cut(lambda data: b"".join(data.splitlines(keepends=True)[:-1])),
 }
-_API = _HTTP | _CUT | {"timeout": lambda _: HttpTimeoutError(INJECTED)}
+_API = _HTTP | _CUT | {"timeout": lambda _: ApiError("the cluster", "request", 0, INJECTED)}
 _API["forbidden"] = lambda _: ApiError("the cluster", "request", 403, INJECTED)
 _COMMAND = _EXEC | {"timeout": lambda _: DeadlineExceeded(INJECTED)} | _CUT
 

@@ -19,7 +19,6 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from contextvars import ContextVar, copy_context
 from copy import copy
-from copyreg import pickle
 from dataclasses import dataclass, field
 from functools import partial
 from operator import eq
@@ -27,12 +26,11 @@ from types import SimpleNamespace
 from typing import Any, NamedTuple, TypeAlias
 
 import pytest
-from urllib3.exceptions import HTTPError
 
-from probes.cluster import Cluster
+from kube.cluster import Cluster
+from kube.errors import ProbeError
 from probes.runtime import vantage_point
 from probes.runtime.agent_client import BOOT, agent_program
-from probes.runtime.errors import ApiError, ProbeError
 from tools.sweep.failures import INJECTED, REPEAT, Failure, failures_of
 
 Position: TypeAlias = tuple[str, ...]
@@ -41,8 +39,6 @@ _VOLATILE = re.compile(r"-----BEGIN [^\"]*|20\d\d-\d\d-\d\dT[\d:.+]+")
 """Throwaway keys and expiry dates: they differ between two otherwise equal requests."""
 
 _TASK: ContextVar[tuple[Position, Counter[str]]] = ContextVar("task")
-
-pickle(ApiError, lambda error: (ApiError.__new__, (ApiError, *error.args), vars(error)))
 
 
 class Request(NamedTuple):
@@ -133,8 +129,8 @@ class Transport:
             return request.failures["error"](None)
         try:
             response = send()
-        except (ProbeError, HTTPError) as error:
-            response = error if isinstance(error, ProbeError) else HTTPError(str(error))
+        except ProbeError as error:
+            response = error
         self.responses.setdefault(request, {})[position] = response
         return response
 
@@ -191,10 +187,10 @@ def _command(target: str, command: list[str], stdin: bytes = b"", **_: Any) -> R
 
 
 def _callers() -> Iterator[str]:
-    """Names of the functions of `probes` on the stack of the current task, innermost first."""
+    """Names of the functions of `probes` and `kube` on the stack of the current task, innermost first."""
     frame: Any = sys._getframe()
     while frame and frame.f_code is not _run_inline.__code__:
-        if frame.f_globals.get("__name__", "").startswith("probes."):
+        if frame.f_globals.get("__name__", "").startswith(("probes.", "kube.")):
             yield frame.f_code.co_name
         frame = frame.f_back
 

@@ -13,9 +13,9 @@ from datetime import timedelta
 from analysis.core.plan import DatabasePlan
 from analysis.facts import InitTrial
 from analysis.formation.members import Member
-from probes.cluster import KubeObject
+from kube.cluster import KubeObject
+from kube.errors import ProbeError
 from probes.runtime.agent_client import Execs
-from probes.runtime.errors import ProbeError
 
 WITHIN = timedelta(seconds=30)
 PROGRAM = "/cockroach/cockroach"

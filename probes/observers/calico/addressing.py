@@ -5,11 +5,11 @@ from __future__ import annotations
 from ipaddress import IPv4Network
 
 from analysis.facts import Addressing, Block, Gap, Pool
-from probes.cluster import Cluster, KubeObject
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ProbeError
 from probes.observers.calico.api import calico_group, calico_objects
 from probes.observers.observer import joined
 from probes.runtime.deploy import ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 DEFAULT_BLOCK_SIZE = 26

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from probes.cluster import Cluster, KubeObject
-from probes.runtime.errors import ApiError
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ApiError
 from probes.runtime.permissions import CALICO_GROUPS, CALICO_NAMESPACES
 
 STORED_GROUP, SERVED_GROUP = CALICO_GROUPS

@@ -5,15 +5,16 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Iterable
+from http import HTTPStatus
 
 from analysis.facts import Component, Components, Datapath, Gap, Link, Pool
-from probes.cluster import Cluster, KubeObject
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ApiError, ProbeError, suppress_status
 from probes.observers.calico.addressing import read_pool
 from probes.observers.calico.api import calico_group, calico_namespace, calico_objects
 from probes.observers.control_plane.workloads import read_workload
 from probes.observers.routing.kernel import observe_kernels
 from probes.runtime.deploy import ProbeSet
-from probes.runtime.errors import ApiError, ProbeError
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CALICO_WORKLOADS, OPERATOR_GROUP
 
@@ -62,12 +63,9 @@ def _observe(cluster: Cluster) -> tuple[list[Component], list[Pool]]:
 
 def _tigera_statuses(cluster: Cluster) -> list[KubeObject]:
     """None where Calico was installed without its operator."""
-    try:
+    with suppress_status(HTTPStatus.NOT_FOUND):
         return cluster.items(f"/apis/{OPERATOR_GROUP}/v1/tigerastatuses")
-    except ApiError as error:
-        if error.status != 404:
-            raise
-        return []
+    return []
 
 
 def read_tigera_status(region: str, item: KubeObject) -> Component:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from ipaddress import IPv4Address, IPv4Network
 
 from analysis.facts import ClusterIdentity, Gap, MeshConfiguration, NodeOverride, Peering
-from probes.cluster import Cluster, KubeObject
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ProbeError
 from probes.observers.calico.api import calico_group, calico_node_pods, calico_objects
 from probes.observers.dns.resolution import observe_forwards
 from probes.runtime.deploy import ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 DEFAULT_AS = 64512

@@ -32,7 +32,8 @@ from analysis.facts import (
     StoreContent,
 )
 from analysis.routing.expected import mesh_name
-from probes.cluster import Cluster, KubeObject
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ProbeError, suppress_status
 from probes.observers.calico.api import calico_group, calico_objects
 from probes.observers.calico.services import FEDERATED, observe_services
 from probes.observers.control_plane.global_service import OwnService, declare_service, try_service, withdraw_service
@@ -48,7 +49,6 @@ from probes.observers.tls.handshakes import (
 )
 from probes.runtime.agent_client import AgentRun, run_agent
 from probes.runtime.deploy import ProbePod, ProbeSet
-from probes.runtime.errors import ApiError, ProbeError
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CALICO_NAMESPACES
 
@@ -207,12 +207,9 @@ def _observe(cluster: Cluster) -> ClusterView:
 
 def remote_configurations(cluster: Cluster, group: str) -> list[KubeObject]:
     """None in open-source Calico, which does not know the kind."""
-    try:
+    with suppress_status(HTTPStatus.NOT_FOUND):
         return calico_objects(cluster, group, "remoteclusterconfigurations")
-    except ApiError as error:
-        if error.status != HTTPStatus.NOT_FOUND:
-            raise
-        return []
+    return []
 
 
 def typha_words(cluster: Cluster) -> dict[str, LinkWords] | None:

@@ -10,11 +10,11 @@ from ipaddress import IPv4Address, IPv4Network, summarize_address_range
 from typing import Any
 
 from analysis.facts import FilterSet, Forwarding, Gap
-from probes.cluster import Cluster, KubeObject
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ProbeError
 from probes.observers.calico.api import CONTAINER, calico_node_pods
 from probes.observers.routing.kernel import observe_kernels
 from probes.runtime.deploy import ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 WITHIN = timedelta(seconds=20)

@@ -6,10 +6,10 @@ from datetime import timedelta
 
 from analysis.facts import Gap, RibRoute, Routing, Session
 from analysis.parsers.bird import BirdParseError, parse_protocols, parse_routes
-from probes.cluster import Cluster, KubeObject
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ExecFailed, PodGone, ProbeError
 from probes.observers.calico.api import CONTAINER, calico_node_pods
 from probes.runtime.deploy import ProbePod, ProbeSet
-from probes.runtime.errors import ExecFailed, PodGone, ProbeError
 from probes.runtime.mesh import Mesh
 
 SEPARATOR = "--- routes ---"

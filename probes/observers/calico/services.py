@@ -12,10 +12,10 @@ from ipaddress import IPv4Address
 
 from analysis.facts import Gap, GlobalService
 from analysis.routing.expected import mesh_name
-from probes.cluster import Cluster, KubeObject
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ProbeError
 from probes.observers.control_plane.global_service import Kind
 from probes.runtime.deploy import OWNED, ProbePod, ipv4_of
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 SELECTOR = "federation.tigera.io/serviceSelector"

@@ -6,11 +6,11 @@ from ipaddress import IPv4Address, IPv4Network
 
 from analysis.core.cidr import read_address
 from analysis.facts import Addressing, Block, Gap, Pool
-from probes.cluster import Cluster, KubeObject
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ProbeError
 from probes.observers.cilium.api import cilium_objects, config_map
 from probes.observers.observer import joined
 from probes.runtime.deploy import ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CILIUM_CONFIG
 

@@ -13,8 +13,8 @@ from typing import TypeVar
 
 from analysis.facts import Gap
 from analysis.parsers.cilium import CiliumParseError
-from probes.cluster import Cluster, KubeObject
-from probes.runtime.errors import ApiError, ExecFailed, PodGone, ProbeError
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ExecFailed, PodGone, ProbeError, suppress_status
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CILIUM_GROUP, CILIUM_NAMESPACE
 
@@ -125,12 +125,9 @@ def all_agents(mesh: Mesh, what: str) -> tuple[list[AgentPod], list[Gap]]:
 
 def cilium_objects(cluster: Cluster, plural: str) -> list[KubeObject]:
     """All objects of a kind of Cilium's, of which some were alpha for long. Raises ApiError."""
-    try:
+    with suppress_status(HTTPStatus.NOT_FOUND):
         return cluster.items(f"/apis/{CILIUM_GROUP}/v2/{plural}")
-    except ApiError as error:
-        if error.status != HTTPStatus.NOT_FOUND:
-            raise
-        return cluster.items(f"/apis/{CILIUM_GROUP}/v2alpha1/{plural}")
+    return cluster.items(f"/apis/{CILIUM_GROUP}/v2alpha1/{plural}")
 
 
 def config_map(cluster: Cluster, name: str) -> dict[str, str]:

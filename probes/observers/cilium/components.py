@@ -9,13 +9,13 @@ from collections.abc import Iterable, Sequence
 from analysis.facts import Component, Components, Datapath, Gap, Link
 from analysis.parsers.cilium import AgentStatus, parse_status
 from analysis.parsers.images import image_tag
-from probes.cluster import Cluster
+from kube.cluster import Cluster
+from kube.errors import ProbeError
 from probes.observers.cilium.addressing import encapsulation_of
 from probes.observers.cilium.api import AgentPod, all_agents, ask_agents, config_map
 from probes.observers.control_plane.workloads import observe_workload
 from probes.observers.routing.kernel import MAIN_TABLE, observe_kernels
 from probes.runtime.deploy import ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CILIUM_CONFIG, CILIUM_DAEMON_SET, CILIUM_DEPLOYMENTS, CILIUM_NAMESPACE
 

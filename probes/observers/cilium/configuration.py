@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from analysis.facts import ClusterIdentity, Gap, MeshConfiguration
 from analysis.parsers.cilium import AgentStatus, parse_status
-from probes.cluster import Cluster
+from kube.cluster import Cluster
+from kube.errors import ProbeError
 from probes.observers.cilium.api import agents_of, ask_agent, config_map
 from probes.observers.dns.resolution import observe_forwards
 from probes.runtime.deploy import ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CILIUM_CONFIG
 

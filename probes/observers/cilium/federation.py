@@ -28,7 +28,8 @@ from analysis.parsers.cilium import (
     parse_status,
 )
 from analysis.routing.expected import mesh_name
-from probes.cluster import Cluster
+from kube.cluster import Cluster
+from kube.errors import ProbeError
 from probes.observers.cilium.api import AgentPod, Answer, agent_on, all_agents, ask_agent, ask_agents
 from probes.observers.cilium.identities import Listings, missing_identities
 from probes.observers.cilium.kvstore import observe_stores
@@ -37,7 +38,6 @@ from probes.observers.cilium.services import GLOBAL, observe_services
 from probes.observers.cilium.settings import READ_SETTINGS, StoreSetting, read_files, read_settings
 from probes.observers.control_plane.global_service import declare_service, try_service, withdraw_service
 from probes.runtime.deploy import ProbePod, ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 T = TypeVar("T")

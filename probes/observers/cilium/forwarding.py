@@ -17,11 +17,11 @@ from analysis.core.plan import Encapsulation, Plan
 from analysis.facts import FibRoute, Forwarding, Gap
 from analysis.facts.forwarding import FROM_CILIUM_MAPS
 from analysis.parsers.cilium import IpcacheEntry, ListedNode, parse_ipcache, parse_nodes, parse_tunnels
-from probes.cluster import Cluster
+from kube.cluster import Cluster
+from kube.errors import ProbeError
 from probes.observers.cilium.api import AgentPod, Answer, agent_on, all_agents, ask_agent, ask_agents, ipcache_question
 from probes.observers.routing.kernel import MAIN_TABLE, observe_kernels
 from probes.runtime.deploy import ProbePod, ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 HOST_DEVICE = "cilium_host"

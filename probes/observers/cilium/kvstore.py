@@ -30,7 +30,8 @@ from analysis.facts import (
 )
 from analysis.parsers.cilium import StoreEntries, count_store
 from analysis.routing.expected import mesh_name, regions_by_mesh_name
-from probes.cluster import Cluster
+from kube.cluster import Cluster
+from kube.errors import ProbeError
 from probes.observers.cilium.api import AgentPod, Answer, ask_agent
 from probes.observers.cilium.settings import StoreSetting
 from probes.observers.control_plane.tcp_connect import Place, observe_knocks
@@ -46,7 +47,6 @@ from probes.observers.tls.handshakes import (
 )
 from probes.runtime.agent_client import ask_probe
 from probes.runtime.deploy import ProbePod, ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 WITHIN = timedelta(seconds=30)

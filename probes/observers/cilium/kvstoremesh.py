@@ -20,11 +20,11 @@ from analysis.facts import Gap, RemoteSetting
 from analysis.parsers.cilium import RemoteStatus, parse_remotes
 from analysis.parsers.kvstoremesh import StoreReport, parse_report
 from analysis.routing.expected import mesh_name
-from probes.cluster import Cluster, KubeObject
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ProbeError
 from probes.observers.cilium.api import Answer, cilium_pods
 from probes.observers.cilium.settings import FOLDER, StoreSetting, host_aliases, place_of
 from probes.observers.tls.handshakes import fingerprint, load_certificates
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 SELECTOR = "k8s-app=clustermesh-apiserver"

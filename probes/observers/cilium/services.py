@@ -11,11 +11,11 @@ from ipaddress import IPv4Address
 from analysis.core.cidr import PrefixTable
 from analysis.facts import Gap, GlobalService, KnownNode
 from analysis.parsers.cilium import ListedService, parse_services
-from probes.cluster import Cluster, KubeObject
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ProbeError
 from probes.observers.cilium.api import AgentPod, agent_on, ask_agent, config_map
 from probes.observers.control_plane.global_service import Kind
 from probes.runtime.deploy import OWNED, ProbePod
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CILIUM_CONFIG
 

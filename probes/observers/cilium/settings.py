@@ -18,7 +18,7 @@ import yaml
 from analysis.core.cidr import read_address
 from analysis.facts import RemoteSetting
 from analysis.parsers.cilium import CiliumParseError
-from probes.cluster import KubeObject
+from kube.cluster import KubeObject
 from probes.observers.cilium.api import AgentPod
 from probes.observers.tls.handshakes import fingerprint, load_certificates
 

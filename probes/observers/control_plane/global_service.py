@@ -19,10 +19,10 @@ from tenacity import wait_exponential
 from analysis.control_plane.global_services import followed_clusters
 from analysis.facts import BalanceTrial, Gap, ProbeOutcome, RemoteCluster
 from analysis.routing.expected import mesh_name
-from probes.cluster import Cluster, KubeObject
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ProbeError
 from probes.runtime.agent_client import ask_probe, column
 from probes.runtime.deploy import ROLE, RUN, TCP_PORT, ProbePod, ProbeSet, owned_service, pod_name, pod_path
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 from probes.runtime.polling import poll
 

@@ -10,10 +10,10 @@ from typing import Any
 
 from analysis.core.fleet import Capability
 from analysis.facts import Gap, ProbeOutcome, StoreKnock
-from probes.cluster import Cluster
+from kube.cluster import Cluster
+from kube.errors import ProbeError
 from probes.runtime.agent_client import ask_probe, column
 from probes.runtime.deploy import ProbePod, ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 KNOCK_TIMEOUT_S = 3.0

@@ -6,8 +6,8 @@ from http import HTTPStatus
 
 from analysis.facts import Component
 from analysis.parsers.images import image_tag
-from probes.cluster import Cluster, KubeObject
-from probes.runtime.errors import ApiError
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ApiError
 
 
 def observe_workload(cluster: Cluster, namespace: str, plural: str, name: str) -> Component:

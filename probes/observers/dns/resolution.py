@@ -41,7 +41,8 @@ from analysis.facts import (
 from analysis.formation.members import database_of
 from analysis.parsers.corefile import parse
 from analysis.parsers.images import image_tag
-from probes.cluster import Cluster, KubeObject
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ApiError, ProbeError
 from probes.observers.formation.members import is_member
 from probes.observers.inventory import read_node
 from probes.observers.load_balancers import balancer_addresses
@@ -49,7 +50,6 @@ from probes.observers.reachability.paths import first_on_each_node
 from probes.observers.underlay.nodes import public_nodes
 from probes.runtime.agent_client import ask_probe
 from probes.runtime.deploy import ProbePod, ProbeSet, ipv4_of, is_ready
-from probes.runtime.errors import ApiError, ProbeError
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import COREDNS_CONFIG, COREDNS_CUSTOM, DNS_NAMESPACE
 from probes.runtime.vantage_point import outposts, run_agent_at

@@ -9,7 +9,7 @@ from typing import Any
 
 from analysis.core.plan import DatabasePlan
 from analysis.facts import NodeRoom
-from probes.cluster import Cluster, KubeObject
+from kube.cluster import Cluster, KubeObject
 from probes.observers.formation.members import is_member
 from probes.quantity import parse_quantity
 

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 from analysis.core.plan import DatabasePlan
 from analysis.facts import COCKROACHDB, Database, Gap
 from analysis.formation.members import Member, database_of, member_of
-from probes.cluster import KubeObject
+from kube.cluster import KubeObject
+from kube.errors import ProbeError
 from probes.database.factory import open_database
 from probes.database.tunnel import Tunnels
 from probes.observers.formation.workloads import database_container
 from probes.runtime.deploy import ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 if TYPE_CHECKING:

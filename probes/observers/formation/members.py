@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address
 
 from analysis.core.plan import DatabasePlan
-from probes.cluster import Cluster, KubeObject
+from kube.cluster import Cluster, KubeObject
 from probes.runtime.deploy import ipv4_of
 
 

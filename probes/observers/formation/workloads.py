@@ -22,12 +22,12 @@ from analysis.facts import (
 )
 from analysis.formation.join_list import expand, join_variables
 from analysis.formation.members import database_of
-from probes.cluster import Cluster, KubeObject
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ProbeError
 from probes.observers.formation.capacity import CPU, MEMORY, read_rooms, requested, whole
 from probes.observers.formation.members import is_member
 from probes.observers.observer import joined
 from probes.runtime.deploy import ProbeSet, is_ready
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 RBAC = "/apis/rbac.authorization.k8s.io/v1"

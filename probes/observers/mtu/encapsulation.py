@@ -34,7 +34,8 @@ from analysis.facts import (
     Sender,
     TunnelEnd,
 )
-from probes.cluster import Cluster
+from kube.cluster import Cluster
+from kube.errors import ProbeError
 from probes.observers.inventory import read_node
 from probes.observers.mtu.capture import capture_filter, dissect, pcap
 from probes.observers.mtu.crafted_packets import IP_IN_IP, UDP, datagram, wrapped
@@ -42,7 +43,6 @@ from probes.observers.reachability.paths import first_on_each_node
 from probes.observers.underlay.nodes import public_nodes
 from probes.runtime.agent_client import Operation, column, run_probe
 from probes.runtime.deploy import ProbePod, ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 from probes.runtime.vantage_point import outposts, run_agent_at
 

@@ -9,12 +9,12 @@ from ipaddress import IPv4Address
 from typing import Any
 
 from analysis.facts import BulkTransfer, Gap, Mtu, PathMtu, Refusal
-from probes.cluster import Cluster
+from kube.cluster import Cluster
+from kube.errors import ProbeError
 from probes.observers.reachability.paths import first_on_each_node
 from probes.observers.reachability.performance import ends_of_regions
 from probes.runtime.agent_client import AgentRun, run_agent
 from probes.runtime.deploy import ProbePod, ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 FLOOR = 512

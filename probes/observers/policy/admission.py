@@ -12,8 +12,8 @@ from http import HTTPStatus
 from typing import Any
 
 from analysis.facts import Admission, Gap, Policies, PolicyObject
-from probes.cluster import Cluster, KubeObject
-from probes.runtime.errors import ApiError
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ApiError
 from probes.runtime.mesh import Mesh
 
 APPLIED = "kubectl.kubernetes.io/last-applied-configuration"

@@ -15,10 +15,10 @@ from typing import Any, TypeAlias
 
 from analysis.facts import FlowTrial, Gap, Participant, ProbeOutcome, Way
 from analysis.policy.judges.observed import Fate, tried_flows
-from probes.cluster import Cluster
+from kube.cluster import Cluster
+from kube.errors import ProbeError
 from probes.runtime.agent_client import AgentRun, Operation, column, run_agent
 from probes.runtime.deploy import ProbePod
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 TIMEOUT_S = 1.3

@@ -8,12 +8,12 @@ from ipaddress import IPv4Address
 
 from analysis.core.plan import CLIENT, DATABASE, PolicyPlan, PolicyRole
 from analysis.facts import Gap, Participant, Party, Way
-from probes.cluster import Cluster, KubeObject
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ProbeError
 from probes.observers.dns.service import DNS_PORT, IDENTIFYING_NAME
 from probes.observers.policy.flows import Flow, Side
 from probes.observers.policy.pods import ARBITRARY, Actor, Cast
 from probes.runtime.deploy import OWNED, ProbeSet, ipv4_of
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 MEMBERS = 2

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from probes.cluster import Cluster, KubeObject
+from kube.cluster import Cluster, KubeObject
 from probes.runtime.deploy import ProbePod, owned_service
 
 SELECTED = "meshproof/pod"

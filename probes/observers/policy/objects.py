@@ -25,7 +25,8 @@ from analysis.facts import (
 )
 from analysis.formation.members import database_of
 from analysis.policy.judges.labels import database_pods
-from probes.cluster import Cluster, KubeObject
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ApiError, ProbeError, suppress_status
 from probes.observers.calico.api import VERSIONS, calico_group, calico_objects
 from probes.observers.cilium.api import cilium_objects, cilium_pods, config_map
 from probes.observers.observer import joined
@@ -34,7 +35,6 @@ from probes.observers.policy.pods import PART
 from probes.observers.policy.remote_endpoints import read_federation, read_identities, read_network_sets
 from probes.observers.policy.removal import is_temporary
 from probes.runtime.deploy import ROLE, ProbeSet, ipv4_of
-from probes.runtime.errors import ApiError, ProbeError
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CILIUM_CONFIG
 
@@ -130,12 +130,9 @@ def _read_objects(cluster: Cluster, cni: Cni) -> Iterator[PolicyObject]:
 
 def _if_there(read: Callable[[], list[KubeObject]]) -> list[KubeObject]:
     """Objects of a kind; none where the cluster does not know the kind. Raises ApiError."""
-    try:
+    with suppress_status(HTTPStatus.NOT_FOUND):
         return read()
-    except ApiError as error:
-        if error.status != HTTPStatus.NOT_FOUND:
-            raise
-        return []
+    return []
 
 
 def _read_object(region: str, item: KubeObject, kind: str, version: str) -> PolicyObject:

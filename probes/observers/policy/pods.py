@@ -19,11 +19,11 @@ from threading import Lock
 from analysis.core.fleet import Capability, Fleet
 from analysis.core.plan import CLIENT, DATABASE, PolicyPlan
 from analysis.facts import Gap, Party
-from probes.cluster import Cluster, KubeObject
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ApiError, ProbeError
 from probes.observers.policy.node_ports import SELECTED, NodePorts, open_node_ports
 from probes.runtime import deploy
 from probes.runtime.deploy import ProbePod, ProbeSet
-from probes.runtime.errors import ApiError, ProbeError
 from probes.runtime.listeners import open_doors
 from probes.runtime.mesh import Mesh
 from probes.runtime.selectors import pod_selectors

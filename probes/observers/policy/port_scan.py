@@ -15,11 +15,11 @@ from typing import Any
 
 from analysis.core.plan import DATABASE
 from analysis.facts import Gap, Party, ProbeOutcome, Sweep
-from probes.cluster import Cluster
+from kube.cluster import Cluster
+from kube.errors import ProbeError
 from probes.observers.policy.flows import PASSED, Side
 from probes.observers.policy.matrix import Scene
 from probes.runtime.agent_client import Operation, column, run_agent
-from probes.runtime.errors import ProbeError
 from probes.runtime.listeners import open_doors
 from probes.runtime.mesh import Mesh
 

@@ -16,14 +16,14 @@ from tenacity import Retrying, retry_if_result, stop_after_delay, wait_fixed
 
 from analysis.core.plan import DATABASE
 from analysis.facts import FlowTrial, Gap, Party, ProbeOutcome, Way
-from probes.cluster import Cluster
+from kube.cluster import Cluster
+from kube.errors import ProbeError
 from probes.observers.policy.flows import Flow, Side, Tried, knock, try_flows
 from probes.observers.policy.matrix import Scene, side_of
 from probes.observers.policy.pods import ARBITRARY, Actor, Cast, enter, new_actor, ports_to_try, remove
 from probes.runtime import deploy
 from probes.runtime.agent_client import ROUND_MARK, Operation, run_agent
 from probes.runtime.deploy import ProbePod, ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 from probes.runtime.selectors import pod_selectors
 
@@ -102,7 +102,7 @@ def _labelled_later(mesh: Mesh, _probe_set: ProbeSet, scene: Scene, actor: Actor
 
 def _made_anew(mesh: Mesh, probe_set: ProbeSet, scene: Scene, actor: Actor) -> tuple[Side, tuple[FlowTrial, ...]]:
     """One goes, and another comes in its place: same node, same labels, another address. Raises ProbeError."""
-    mesh.cluster(actor.pod.region).delete(deploy.pod_path(actor.pod))
+    mesh.cluster(actor.pod.region).delete(deploy.pod_path(actor.pod), grace_seconds=0)
     again = new_actor(mesh.fleet, actor.pod.region, actor.pod.node, DATABASE)
     try:
         entered, gaps = enter(mesh, probe_set, [again], ports_to_try(scene.policy))

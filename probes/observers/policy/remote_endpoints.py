@@ -10,11 +10,11 @@ from analysis.core.plan import DATABASE, Plan, PolicyPlan, RegionPlan
 from analysis.facts import Gap, Policies, PolicyEndpoint, RemoteKnowledge
 from analysis.parsers.cilium import AgentStatus, parse_ipcache, parse_status
 from analysis.routing.expected import mesh_name
-from probes.cluster import Cluster, KubeObject
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ApiError, ProbeError
 from probes.observers.calico.api import calico_group, calico_objects
 from probes.observers.calico.federation import NO_TYPHA, meant_cluster, remote_configurations, typha_words
 from probes.observers.cilium.api import AgentPod, Answer, all_agents, ask_agents, ipcache_of
-from probes.runtime.errors import ApiError, ProbeError
 from probes.runtime.mesh import Mesh
 
 

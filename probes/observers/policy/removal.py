@@ -13,8 +13,8 @@ from itertools import product
 from analysis.diagnosis.partition import Cuts
 from analysis.facts import Party, PolicyRemoval, ProbeOutcome
 from analysis.formation.members import database_of
+from kube.cluster import KubeObject
 from kube.labels import OWNED
-from probes.cluster import KubeObject
 from probes.observers.policy.flows import Flow, Side, Tried, knock, try_flows
 from probes.observers.policy.matrix import side_of
 from probes.observers.policy.node_ports import SELECTED

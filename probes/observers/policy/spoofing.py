@@ -16,13 +16,13 @@ from typing import Any
 
 from analysis.core.plan import CLIENT, DATABASE
 from analysis.facts import FlowTrial, Gap, Party, ProbeOutcome, Way
-from probes.cluster import Cluster
+from kube.cluster import Cluster
+from kube.errors import ProbeError
 from probes.observers.mtu.crafted_packets import datagram
 from probes.observers.policy.flows import Side, Tried
 from probes.observers.policy.matrix import Scene, first_of_each_region
 from probes.observers.policy.pods import may_craft
 from probes.runtime.agent_client import Operation, run_agent
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 DISGUISES = "disguises"

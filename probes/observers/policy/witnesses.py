@@ -16,11 +16,11 @@ from analysis.policy.judges.predicted import endpoint_of
 from analysis.policy.model import Endpoint, World
 from analysis.policy.remainder.probing import labels_to_probe, probe_flow
 from analysis.policy.remainder.search import Excess
+from kube.errors import ProbeError
 from probes.observers.policy.flows import Flow, Side, try_flows
 from probes.observers.policy.matrix import Scene, side_of
 from probes.observers.policy.pods import ARBITRARY, DOORS_WITHIN, LIFE, Actor, enter, new_actor, nodes_of, remove
 from probes.runtime.deploy import ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.listeners import open_doors
 from probes.runtime.mesh import Mesh
 

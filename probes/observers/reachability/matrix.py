@@ -10,10 +10,10 @@ from typing import Any
 
 from analysis.facts import AgentHealth, Probe, ProbeOutcome, ProbeProtocol, ReachabilityMatrix, Sampling
 from analysis.reachability.sampling import choose_pairs
-from probes.cluster import Cluster
+from kube.cluster import Cluster
+from kube.errors import ProbeError
 from probes.runtime.agent_client import AgentRun, Operation, column, run_agent
 from probes.runtime.deploy import ProbePod, ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 TIMEOUT_S = 3.0

@@ -11,11 +11,11 @@ from typing import Any
 from analysis.core.cidr import read_address
 from analysis.core.plan import Plan
 from analysis.facts import EgressProbe, Gap, Paths, ProbeOutcome, ProbeProtocol, ServiceProbe
-from probes.cluster import Cluster
+from kube.cluster import Cluster
+from kube.errors import ProbeError
 from probes.observers.dns.service import DNS_PORT, IDENTIFYING_NAME
 from probes.runtime.agent_client import AgentRun, Operation, column, run_agent
 from probes.runtime.deploy import ProbePod, ProbeSet, ipv4_of, is_ready
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 TIMEOUT_S = 3.0

@@ -9,11 +9,11 @@ from statistics import median
 from typing import Any
 
 from analysis.facts import Gap, PathQuality, ProbeOutcome, RegionPairQuality
-from probes.cluster import Cluster
+from kube.cluster import Cluster
+from kube.errors import ProbeError
 from probes.observers.reachability.paths import first_on_each_node
 from probes.runtime.agent_client import Operation, column, run_agent, run_probe
 from probes.runtime.deploy import ProbePod, ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 SAMPLES = 20

@@ -9,10 +9,10 @@ from typing import Any
 
 from analysis.core.plan import Plan
 from analysis.facts import FibRoute, Forwarding, Gap, Link
-from probes.cluster import Cluster
+from kube.cluster import Cluster
+from kube.errors import ProbeError
 from probes.runtime.agent_client import run_agent
 from probes.runtime.deploy import ProbePod, ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 WITHIN = timedelta(seconds=20)

@@ -20,14 +20,14 @@ from analysis.core.fleet import DatabaseAccess
 from analysis.core.plan import DatabasePlan
 from analysis.facts import COCKROACHDB, Attempt, DatabaseDoor, Gap, Login, Presented
 from analysis.formation.members import database_of
+from kube.cluster import Cluster
+from kube.errors import ProbeError
 from kube.redaction import register
-from probes.cluster import Cluster
 from probes.observers.formation.members import Member
 from probes.observers.tls.certificates import describe, forged_credential
 from probes.observers.tls.handshakes import HTTP2_PREFACE, HTTP2_SETTINGS, ClientCredential
 from probes.runtime.agent_client import ask_probe
 from probes.runtime.deploy import ProbePod, ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 TIMEOUT_S = 5.0

@@ -11,13 +11,13 @@ from pathlib import Path
 
 from analysis.facts import Certificate, Gap, MountedFile, SecretEntry, Tls
 from analysis.formation.members import database_of
+from kube.errors import ProbeError
 from probes.observers.formation.members import Member, list_members
 from probes.observers.tls.authentication import observe_entrances
 from probes.observers.tls.certificates import describe
 from probes.observers.tls.handshakes import load_certificates
 from probes.observers.tls.secrets import observe_files, observe_secrets
 from probes.runtime.deploy import ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 

@@ -15,11 +15,11 @@ from cryptography import x509
 
 from analysis.core.plan import DatabasePlan
 from analysis.facts import Gap, MountedFile, SecretEntry
-from probes.cluster import Cluster
+from kube.cluster import Cluster
+from kube.errors import ProbeError
 from probes.observers.formation.members import Member
 from probes.observers.tls.certificates import PRIVATE_KEY, describe, key_fingerprint
 from probes.observers.tls.handshakes import load_certificates
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 
 FILES_WITHIN = timedelta(seconds=15)

@@ -36,13 +36,13 @@ from analysis.facts import (
     Underlay,
 )
 from analysis.underlay.ports import Doors, Knocker, plan_doors
-from probes.cluster import Cluster
+from kube.cluster import Cluster
+from kube.errors import ExecFailed, ProbeError
 from probes.observers.inventory import observe_inventory
 from probes.observers.underlay.sysctl import MODULE, SCRIPT, parse_persistence
 from probes.runtime.agent_client import AgentRun, Operation, column, run_probe
 from probes.runtime.clocks import read_rounds
 from probes.runtime.deploy import ProbePod, ProbeSet
-from probes.runtime.errors import ExecFailed, ProbeError
 from probes.runtime.mesh import Mesh
 from probes.runtime.vantage_point import connect_from_runner, outposts, run, run_agent_at, uses_ssh
 

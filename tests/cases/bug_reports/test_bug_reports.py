@@ -15,11 +15,11 @@ import pytest
 from analysis import facts
 from analysis.core.fleet import Fleet
 from analysis.parsers import cilium, kvstoremesh
+from kube.errors import ProbeError
 from probes.database.cockroachdb import statements
 from probes.database.cockroachdb.release import parse_release
 from probes.observers.cilium import addressing, federation, forwarding, kvstore, settings
 from probes.observers.cilium.api import AgentPod, Answer
-from probes.runtime.errors import ProbeError
 from provision.cloud.aws_facts import networks_of
 from storage.facts import facts_file, read_facts
 from tests.cases.harness import ROOT, as_param, judge, plan_of, read_case

@@ -1,5 +1,5 @@
 # Kubeconfig settings, and what the API server must see (`seen`) or what the refusal must name (`refused`).
-# tests/unit/kube/test_client.py tries each with a request, an exec stream and the real kubectl. Numbers are discovery cases.
+# tests/unit/kube/test_transport.py tries each with a request, an exec stream and the real kubectl. Numbers are discovery cases.
 # `cluster` and `user` are merged into a working context. Only the proxy, at $PROXY, can reach api.mesh.invalid.
 2 tokenFile ends in a newline: {user: {tokenFile: token.txt}, seen: {authorization: [Bearer canary-file-token]}}
 tokenFile wins over token: {user: {tokenFile: token.txt, token: other}, seen: {authorization: [Bearer canary-file-token]}}

@@ -13,9 +13,10 @@ from analysis.core.fleet import Capability, ClusterHandle, Fleet
 from analysis.diagnosis.partition import Cuts
 from gathering import database_readiness
 from gathering.live import LiveSource
+from kube.errors import ProbeError
 from lab.topology import aws_calico
 from probes.runtime import deploy, preflight
-from probes.runtime.errors import MissingPermissions, ProbeError
+from probes.runtime.errors import MissingPermissions
 from probes.runtime.mesh import Mesh
 from provision.errors import ProvisionError
 from provision.provider import NoProgress, resolve_environment

@@ -16,10 +16,11 @@ import pytest
 from aiohttp import WSMsgType, web
 
 from analysis.core.fleet import Capability, ClusterHandle, Fleet
+from kube.cluster import Cluster
+from kube.errors import ApiError
+from kube.exec import Completed
 from lab.topology import aws_calico
-from probes.cluster import Cluster, Completed
 from probes.runtime.agent_client import run_agent
-from probes.runtime.errors import ApiError
 from probes.runtime.mesh import Mesh
 
 WITHIN = timedelta(seconds=10)

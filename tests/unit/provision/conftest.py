@@ -1,10 +1,12 @@
 """An environment with one cluster, for what is taken away from it."""
 
 from contextlib import contextmanager
+from functools import partial
 
 import pytest
 
 from analysis.core.fleet import ClusterHandle, Fleet
+from kube.cluster import Cluster
 from lab.topology import aws_calico
 
 
@@ -21,9 +23,10 @@ def connect(monkeypatch):
 
     def connect(module, double):
         @contextmanager
-        def connected(_handle):
+        def connected(_handle, _error_type):
             yield double
 
+        double.items = partial(Cluster.items, double)
         monkeypatch.setattr(module, "connected", connected)
         return double
 

@@ -12,10 +12,10 @@ from tenacity import wait_none
 
 from analysis.core.verdict import Outcome
 from analysis.routing.convergence import judge_followed
+from kube.errors import ProbeError
 from lab.topology import aws_calico
 from probes.runtime import polling
 from probes.runtime.deploy import ProbePod, ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.polling import poll
 from scenarios import pod_churn as module
 from scenarios.pod_churn import Churn

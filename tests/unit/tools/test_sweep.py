@@ -7,9 +7,10 @@ from types import SimpleNamespace
 import pytest
 
 from analysis.core.verdict import Finding, Outcome, conclude
-from probes.cluster import Cluster, Completed
+from kube.cluster import Cluster
+from kube.errors import ApiError
+from kube.exec import Completed
 from probes.observers.cilium.api import read_answers
-from probes.runtime.errors import ApiError
 from tools.sweep.failures import failures_of
 from tools.sweep.recording import Recording
 from tools.sweep.replay import Judged, is_flip, sweep
@@ -23,7 +24,7 @@ def check(facts, require):
 @pytest.mark.parametrize(("swallows", "flips"), [(False, 0), (True, 5)])
 def test_an_observer_that_swallows_errors_is_found(monkeypatch, swallows, flips):
     cluster = object.__new__(Cluster)
-    cluster.region, cluster.retries = "east", 0
+    cluster.region, cluster.retries, cluster._attempts = "east", 0, 3
 
     def observe(*_):
         try:

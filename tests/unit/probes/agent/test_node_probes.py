@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from probes.cluster import Completed
+from kube.exec import Completed
 from probes.runtime.agent_client import run_agent
 
 WITHIN = timedelta(seconds=10)

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from probes.cluster import Completed
+from kube.exec import Completed
 from probes.runtime.agent_client import COMMAND, ROUND_MARK, agent_program, framed, read_result
 
 

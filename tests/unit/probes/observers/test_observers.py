@@ -11,6 +11,7 @@ import pytest
 from analysis.core.plan import Cni, EgressTarget
 from analysis.facts import Gap, ProbeOutcome, ProbeProtocol, Refusal, Routing
 from gathering.cache import FactCache, Family
+from kube.errors import ApiError, ExecFailed, PodGone
 from probes.observers import BY_CNI, COMMON, observe
 from probes.observers import EMPTY as EMPTY_FACTS
 from probes.observers.calico.addressing import observe_addressing, read_blocks, read_pool
@@ -25,7 +26,6 @@ from probes.observers.reachability.performance import Measured, compare, observe
 from probes.observers.routing.kernel import read_links, read_routes
 from probes.runtime import deploy
 from probes.runtime.deploy import ProbePod, ProbeSet
-from probes.runtime.errors import ApiError, ExecFailed, PodGone
 
 CRD = "/apis/crd.projectcalico.org/v1"
 EMPTY = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())

@@ -12,7 +12,9 @@ import pytest
 import yaml
 
 from analysis.core.fleet import ClusterHandle
-from probes.cluster import Cluster, Completed
+from kube.cluster import Cluster
+from kube.errors import ApiError, DeadlineExceeded, ExecFailed, KubeconfigError, PodGone
+from kube.exec import Completed
 from probes.runtime.agent_bundle import agent_source
 from probes.runtime.agent_client import (
     COMMAND,
@@ -23,7 +25,7 @@ from probes.runtime.agent_client import (
     read_result,
     run_agent,
 )
-from probes.runtime.errors import AgentCrashed, ApiError, DeadlineExceeded, ExecFailed, KubeconfigError, PodGone
+from probes.runtime.errors import AgentCrashed
 
 WITHIN = timedelta(seconds=5)
 POD = "/api/v1/namespaces/meshproof/pods/alpha"
@@ -226,6 +228,23 @@ def test_a_crash_of_the_agent_tells_its_last_words(make_pod):
 def test_lists_are_raw_json(api, cluster):
     api.objects["/api/v1/nodes"] = {"items": [{"metadata": {"name": "n"}, "strange": True}]}
     assert cluster.items("/api/v1/nodes") == [{"metadata": {"name": "n"}, "strange": True}]
+
+
+def test_a_watch_resumes_after_each_response_until_its_version_expires(api, cluster):
+    node = {"metadata": {"resourceVersion": "1"}}
+    bodies = [node | {"items": [node]}, {"type": "DELETED", "object": node}, {"type": "ERROR", "object": {"code": 410}}]
+    api.answers["/api/v1/nodes"] = [(200, body) for body in bodies]
+    events = cluster.watch("/api/v1/nodes", within=WITHIN)
+    assert [next(events), next(events)] == [("ADDED", node), ("DELETED", node)]
+    with pytest.raises(ApiError, match="410"):
+        next(events)
+
+
+@pytest.mark.parametrize("response", [(302, {}), (200, [])])
+def test_a_redirect_or_a_foreign_body_is_not_an_empty_list(api, cluster, response):
+    api.answers["/api/v1/nodes"] = [response] * 3
+    with pytest.raises(ApiError):
+        cluster.items("/api/v1/nodes")
 
 
 def test_a_busy_server_is_asked_again_and_that_is_counted(api, cluster):

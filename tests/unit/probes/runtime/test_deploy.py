@@ -8,9 +8,10 @@ import yaml
 
 from analysis.core.fleet import Capability
 from analysis.core.plan import Cni
+from kube.errors import ApiError, ProbeError
 from meshproof.cli import main
 from probes.runtime import deploy, preflight
-from probes.runtime.errors import ApiError, MissingPermissions, ProbeError
+from probes.runtime.errors import MissingPermissions
 
 NAMESPACE = "/api/v1/namespaces/meshproof"
 PODS = f"{NAMESPACE}/pods"

@@ -4,10 +4,10 @@ import pytest
 
 from analysis.core.fleet import Capability
 from analysis.core.plan import DATABASE
+from kube.errors import ApiError, ProbeError
 from probes.observers.policy import pods
 from probes.observers.policy.removal import is_temporary, isolated
 from probes.runtime import deploy, preflight
-from probes.runtime.errors import ApiError, ProbeError
 
 LABELS = {"app": "cockroachdb"}
 SELECTING = {

@@ -7,11 +7,12 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from probes.cluster import Cluster, Completed, run_to_completion
+from kube.cluster import Cluster
+from kube.errors import ApiError, ExecFailed, ProbeError
+from kube.exec import Completed, run_to_completion
 from probes.observers.formation import database
 from probes.observers.mtu.encapsulation import _Survey
 from probes.runtime.agent_client import run_agent
-from probes.runtime.errors import ApiError, ExecFailed, ProbeError
 
 WITHIN = timedelta(seconds=10)
 LOG = [f"2026-01-01T00:00:0{second}.000000000Z {text}\n" for second, text in enumerate(["down", "up", "down", "up"])]

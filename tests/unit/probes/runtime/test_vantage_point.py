@@ -16,7 +16,8 @@ import pytest
 
 from analysis.core.fleet import Outpost, Stand
 from analysis.facts import ProbeOutcome
-from probes.runtime.errors import AgentCrashed, DeadlineExceeded, ExecFailed
+from kube.errors import DeadlineExceeded, ExecFailed
+from probes.runtime.errors import AgentCrashed
 from probes.runtime.vantage_point import command_line, connect_from_runner, run, run_agent_at
 
 WITHIN = timedelta(seconds=20)

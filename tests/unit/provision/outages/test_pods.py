@@ -1,12 +1,12 @@
 """Database pods are killed where a region is lost, and told to end only where that is what is asked for."""
 
-from contextlib import contextmanager
 from dataclasses import replace
 
 import pytest
 
 from analysis.core.fleet import Capability, OutageMode
 from analysis.formation.members import database_of
+from kube.errors import ApiError, ExecFailed
 from provision.outages import OutageError, OutageOrder, kubernetes, pods, replicas, sigkill
 from provision.outages.journaled import JournaledOutages
 from provision.provider import allow_disruption
@@ -21,13 +21,16 @@ class Shell:
     def __init__(self, name, log, said):
         self.name, self.log, self.said = name, log, said
 
-    def readline_stdout(self, timeout):
+    def first_line(self, deadline):
         return self.said
 
-    def write_stdin(self, _text):
+    def write(self, _data, deadline):
         self.log.append(f"killed {self.name}")
 
-    def wait(self, timeout):
+    def wait(self, deadline):
+        raise ExecFailed("no status")
+
+    def close(self):
         pass
 
 
@@ -53,24 +56,22 @@ class Api:
         assert (path, parameters) == (self.base, {"labelSelector": SELECTOR})
         return {"items": [self.pod(name) for name in self.names], "metadata": {"resourceVersion": "1"}}
 
-    def put(self, path, content):
+    def update(self, path, content):
         assert path == self.scale
         self.replicas = content["spec"]["replicas"]
         self.log.append(f"scaled to {self.replicas}")
 
-    def delete(self, path, *, grace):
-        assert grace is None
+    def delete(self, path, *, grace_seconds):
+        assert grace_seconds is None
         self.log.append(f"told {path.removeprefix(self.base + '/')} to end")
 
-    def changes(self, path, _version, **_):
+    def watch(self, path, **_):
         assert path == self.base
         return iter([("DELETED", self.pod(name)) for name in self.names])
 
-    @contextmanager
-    def executed(self, path, container, _command):
-        name = path.removeprefix(self.base + "/")
+    def start(self, _namespace, name, _command, *, within, container):
         assert container == "db"
-        yield Shell(name, self.log, "" if name == self.mute else sigkill.READY)
+        return Shell(name, self.log, "" if name == self.mute else sigkill.READY)
 
 
 @pytest.fixture
@@ -119,3 +120,12 @@ def test_processes_of_a_node_are_left_alone(api, outages):
     with pytest.raises(OutageError, match="hostPID"):
         outages.begin(OutageOrder(OutageMode.PODS, (EAST,)))
     assert api.log == []
+
+
+def test_a_deletion_that_an_expired_watch_missed_is_found_by_listing(api, outages):
+    def expired(*_, **__):
+        del api.names[0]
+        raise ApiError(EAST, "watch", 410, "too old resource version")
+
+    api.watch, first = expired, api.names[0]
+    assert [end.pod for end in outages.begin(OutageOrder(OutageMode.SHUTDOWN, (EAST,)))] == [first]

@@ -33,7 +33,7 @@ class Api:
         spec = {"replicas": self.replicas} if self.replicas else {}
         return {"metadata": {}, "spec": spec, "status": {"selector": "k8s-app=calico-typha"}}
 
-    def put(self, path, content):
+    def update(self, path, content):
         assert path == f"{TYPHA}/scale"
         self.replicas = content["spec"]["replicas"]
         if not self.stuck:
@@ -80,7 +80,7 @@ def test_what_a_dead_process_left_at_zero_is_scaled_back_from_its_journal(api, f
     with without_typha(fleet):
         remedies = journal_of(fleet).read().remedies
     journal_of(fleet).write("unit", "calico-typha scaled to zero", remedies)
-    api.put(f"{TYPHA}/scale", {"spec": {"replicas": 0}})
+    api.update(f"{TYPHA}/scale", {"spec": {"replicas": 0}})
     # By the next check as by the next run: it is whole before it is taken away again.
     with without_typha(fleet):
         assert journal_of(fleet).read().remedies == remedies

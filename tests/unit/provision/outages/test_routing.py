@@ -36,11 +36,11 @@ class Api:
         found = list(map(self.agent, self.labels)) if wanted == self.selector else []
         return {"items": found, "metadata": {"resourceVersion": "1"}}
 
-    def delete(self, path, *, grace):
-        assert grace  # by force, a successor would start beside it
+    def delete(self, path, *, grace_seconds):
+        assert grace_seconds  # by force, a successor would start beside it
         self.deleted.append(path.rpartition("-on-")[2])
 
-    def changes(self, *_, **__):
+    def watch(self, *_, **__):
         return iter([("DELETED", self.agent(name)) for name in self.deleted])
 
 

@@ -281,7 +281,7 @@ def test_every_node_is_reached_by_ssh(attach: Attach) -> None:
 
 
 def test_a_cluster_that_does_not_tell_its_nodes_is_explained(attach: Attach) -> None:
-    with pytest.raises(UnreachableError, match="to be allowed to list nodes"):
+    with pytest.raises(UnreachableError, match=r"(?s)RBAC permission is missing.*GET /api/v1/nodes"):
         attach(ssh={"user": "ubuntu"}, spoilt={"us-east-2": {"nodes_status": 403}})
 
 

@@ -13,9 +13,9 @@ from analysis.core.fleet import OutageMode
 from analysis.core.plan import Budgets
 from analysis.facts import DatabasePod, NameSample, NodeSight, PathSample, PodEnd, RouteSample
 from analysis.history.operation import BANK_ACCOUNTS, BANK_BALANCE, READS, Act, Result
+from kube.errors import ProbeError
 from lab.topology import aws_calico
 from probes.database.interface import Answer, Limits, SessionError
-from probes.runtime.errors import ProbeError
 from scenarios.survival.monitor import Seen
 from scenarios.survival.runner import Campaign, Stage, Timing
 from scenarios.survival.workload import Pace

@@ -12,9 +12,9 @@ from contextlib import closing
 import pytest
 
 from analysis.core.fleet import ClusterHandle, Fleet
+from kube.errors import ProbeError
 from probes.runtime.agent_client import COMMAND, ROUND_MARK, agent_program, framed
 from probes.runtime.deploy import ProbeSet
-from probes.runtime.errors import ProbeError
 from probes.runtime.mesh import Mesh
 from scenarios.survival.monitor import ProbeLookout, Rounds, Seen
 from tests.unit.scenarios.survival.double import PLAN, REGIONS, MemoryDatabase

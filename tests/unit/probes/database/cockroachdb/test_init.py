@@ -7,10 +7,10 @@ import pytest
 
 from analysis.facts import COCKROACHDB, Database
 from analysis.formation.members import planned_members
-from probes.cluster import Completed
+from kube.errors import PodGone
+from kube.exec import Completed
 from probes.database.cockroachdb.init import Shell, try_init
 from probes.observers.formation.database import initialised_again
-from probes.runtime.errors import PodGone
 from tests.unit.analysis.formation.database_world import cockroachdb
 
 

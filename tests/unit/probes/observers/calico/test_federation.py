@@ -5,11 +5,11 @@ from ipaddress import IPv4Address
 import pytest
 
 from analysis.facts import Access, Credential, Link
+from kube.errors import ApiError
 from probes.observers.calico.components import observe_components, read_datapath, read_tigera_status
 from probes.observers.calico.federation import observe_federation, read_door, read_remote, read_words
 from probes.observers.calico.services import CHOSEN, FEDERATED, SELECTOR, SLICES, observe_services
 from probes.runtime.deploy import OWNED, ProbePod, ProbeSet
-from probes.runtime.errors import ApiError
 
 EAST, OHIO = "us-east-1", "us-east-2"
 EMPTY = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())

@@ -10,6 +10,7 @@ from cryptography import x509
 
 from analysis.core.plan import Cni, Encapsulation
 from analysis.facts import Access
+from kube.errors import PodGone
 from lab.topology import aws_calico
 from probes.observers.cilium.api import ask_agent
 from probes.observers.cilium.federation import observe_federation
@@ -17,7 +18,6 @@ from probes.observers.cilium.kvstore import read_question, shown_certificate, wi
 from probes.observers.cilium.kvstoremesh import observe_readers
 from probes.observers.cilium.settings import read_files, read_settings
 from probes.observers.tls.handshakes import throwaway_credential
-from probes.runtime.errors import PodGone
 from tests.unit.probes.observers.cilium.test_observers import (
     EAST,
     NO_PROBES,

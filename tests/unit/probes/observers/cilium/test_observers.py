@@ -14,6 +14,7 @@ import pytest
 from analysis.core.plan import Cni, Encapsulation
 from analysis.facts import Access, BalanceTrial, Credential, FibRoute, KnownNode, Link, PolicyEndpoint
 from analysis.parsers.cilium import ListedService, parse_ipcache, parse_status
+from kube.errors import ExecFailed, PodGone
 from lab.topology import aws_calico
 from probes.observers import observe
 from probes.observers.cilium.addressing import read_blocks, read_pools
@@ -30,7 +31,6 @@ from probes.observers.policy.remote_endpoints import read_identities
 from probes.observers.tls.handshakes import throwaway_credential
 from probes.runtime import deploy
 from probes.runtime.deploy import ProbePod, ProbeSet
-from probes.runtime.errors import ExecFailed, PodGone
 from scenarios.control_plane_outage import knows_address
 from scenarios.global_service import SpanningService
 

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from analysis.facts import COCKROACHDB, DatabaseMember, Gap, Networks, ProbeProtocol, Purpose
+from kube.errors import ApiError
 from lab import database, seed
 from lab.topology import aws_calico, azure_cilium
 from probes.observers.dns.resolution import (
@@ -21,7 +22,6 @@ from probes.observers.dns.resolution import (
     read_member,
     read_service,
 )
-from probes.runtime.errors import ApiError
 
 RELOADED = ["[INFO] Reloading", "[INFO] plugin/reload: Running configuration SHA512 = 1", "[INFO] Reloading complete"]
 REFUSED = ["[INFO] Reloading", "[ERROR] Restart failed: Corefile:12 - Error during parsing: Unknown directive"]

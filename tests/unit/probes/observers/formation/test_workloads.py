@@ -4,6 +4,7 @@ import pytest
 
 from analysis.core.plan import DatabasePlan
 from analysis.facts import Binding, DatabasePod, DisruptionBudget, NodeRoom, StatefulSet, Subject, VolumeClaim
+from kube.errors import ApiError
 from probes.observers.formation.capacity import read_rooms
 from probes.observers.formation.workloads import (
     observe_database_workloads,
@@ -15,7 +16,6 @@ from probes.observers.formation.workloads import (
     read_storage_classes,
 )
 from probes.runtime.deploy import ProbeSet
-from probes.runtime.errors import ApiError
 
 A, B = "us-east-1", "us-east-2"
 GIB = 1 << 30

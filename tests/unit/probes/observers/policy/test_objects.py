@@ -15,6 +15,7 @@ from analysis.core.verdict import Outcome
 from analysis.facts import NamedService, Party, Policies, PolicyObject, ProbeOutcome, Way
 from analysis.policy.judges.admission import judge_admission
 from analysis.policy.judges.denied import judge_strangers
+from kube.errors import ApiError
 from probes.observers.policy.admission import APPLIED, lost, offer_again, path_of
 from probes.observers.policy.enforcement import observe_enforcement
 from probes.observers.policy.matrix import _found_in
@@ -24,7 +25,6 @@ from probes.observers.policy.remote_endpoints import read_network_sets
 from probes.observers.policy.spoofing import NO_DISGUISES
 from probes.runtime import deploy
 from probes.runtime.deploy import ProbePod, ProbeSet
-from probes.runtime.errors import ApiError
 
 EMPTY = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())
 CRD = "/apis/crd.projectcalico.org/v1"

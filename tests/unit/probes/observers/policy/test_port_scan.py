@@ -7,13 +7,13 @@ import pytest
 
 from analysis.core.plan import AllowedFlow, PolicyPlan, PolicyRole
 from analysis.facts import Participant, Party
+from kube.errors import ProbeError
 from probes.observers.policy import port_scan
 from probes.observers.policy.flows import Side
 from probes.observers.policy.matrix import Scene
 from probes.observers.policy.port_scan import SweepWidth, sweep
 from probes.runtime.agent_client import AgentRun
 from probes.runtime.deploy import ProbePod
-from probes.runtime.errors import ProbeError
 
 SQL = 26257
 POLICY = PolicyPlan((PolicyRole("database", "app", "db"),), (AllowedFlow("database", "database", (SQL,)),))

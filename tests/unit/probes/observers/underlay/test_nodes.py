@@ -20,6 +20,7 @@ from analysis.facts import (
     Node,
     ProbeOutcome,
 )
+from kube.errors import DeadlineExceeded, ExecFailed
 from probes.observers.inventory import read_node, read_pod
 from probes.observers.underlay.nodes import (
     MOST_TRACED,
@@ -35,7 +36,6 @@ from probes.observers.underlay.nodes import (
 from probes.observers.underlay.sysctl import parse_persistence
 from probes.quantity import parse_quantity
 from probes.runtime.deploy import ProbePod
-from probes.runtime.errors import DeadlineExceeded, ExecFailed
 
 A = Endpoint("east", "east-1", "east-1", IPv4Address("10.0.1.10"), True)
 B = Endpoint("west", "west-1", "west-1", IPv4Address("10.1.1.10"), True)

@@ -13,9 +13,10 @@ import yaml
 from urllib3.exceptions import SSLError
 from websocket import WebSocketException
 
-from kube.client import Client
-from kube.config import KubeconfigError, default_kubeconfig, kubeconfig_flag
+from kube.config import default_kubeconfig, kubeconfig_flag
+from kube.errors import KubeconfigError
 from kube.proxy import checked_url, proxy_for
+from kube.transport import Transport
 
 CASES = yaml.safe_load((Path(__file__).parents[2] / "cases/discovery/kubeconfigs.yaml").read_bytes())
 PLUGIN = CASES["exec plugin"]["user"]
@@ -81,21 +82,21 @@ def by_kubectl(path, *flags):
 @pytest.mark.parametrize("name", [name for name, case in CASES.items() if "seen" in case])
 def test_the_server_sees_the_same_as_from_kubectl(kubeconfig, name):
     path = kubeconfig(**CASES[name])
-    with Client(path, "east") as client:
+    with Transport(path, "east") as client:
         assert [by_request(client), by_stream(client), by_kubectl(path)] == [CASES[name]["seen"]] * 3
 
 
 @pytest.mark.parametrize("name", [name for name, case in CASES.items() if "refused" in case])
 def test_a_refusal_names_the_setting_and_no_secret(kubeconfig, name, capfd):
     with pytest.raises(KubeconfigError, match=CASES[name]["refused"]) as caught:
-        Client(kubeconfig(**CASES[name]), "east")
+        Transport(kubeconfig(**CASES[name]), "east")
     assert "canary" not in "".join([*traceback.format_exception(caught.value), *capfd.readouterr()])
 
 
 def test_a_syntax_error_gives_the_line_without_quoting_it(tmp_path):
     (tmp_path / "config").write_text("users:\n- user: {token: canary: [}\n")
     with pytest.raises(KubeconfigError, match="line 2") as caught:
-        Client(str(tmp_path / "config"), "east")
+        Transport(str(tmp_path / "config"), "east")
     assert "canary" not in "".join(traceback.format_exception(caught.value))
 
 
@@ -105,7 +106,7 @@ def test_the_files_of_the_kubeconfig_variable_are_merged(kubeconfig, tmp_path, m
     (first / "token.txt").write_text("first")
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("KUBECONFIG", listed := f"gone:first/config::{kubeconfig()}")
-    with Client(default_kubeconfig(), "east") as client:
+    with Transport(default_kubeconfig(), "east") as client:
         assert (
             by_request(client)
             == by_kubectl(listed, kubeconfig_flag(default_kubeconfig()))
@@ -135,7 +136,7 @@ def test_a_whole_run_sends_the_token_of_a_file_and_never_shows_it(kubeconfig, tm
 
 
 def test_redirects_are_not_followed(kubeconfig):
-    with Client(kubeconfig(), "east") as client:
+    with Transport(kubeconfig(), "east") as client:
         assert client.request("GET", "/moved", timeout=TIMEOUT).status == 302
         with pytest.raises(WebSocketException):
             client.open_stream("/moved", [], timeout=TIMEOUT)
@@ -151,11 +152,11 @@ class TestRequestsAndStreams:
         path = kubeconfig(
             {"server": "https://localhost:$PORT", "tls-server-name": "api.mesh.invalid", "proxy-url": proxy} | wrong
         )
-        with Client(path, "east") as client, pytest.raises((SSLError, OSError), match="CERTIFICATE_VERIFY_FAILED"):
+        with Transport(path, "east") as client, pytest.raises((SSLError, OSError), match="CERTIFICATE_VERIFY_FAILED"):
             ask(client)
 
     def test_a_rotated_token_file_is_read_again(self, ask, kubeconfig, tmp_path):
-        with Client(kubeconfig(user={"tokenFile": "token.txt"}), "east") as client:
+        with Transport(kubeconfig(user={"tokenFile": "token.txt"}), "east") as client:
             for content in ("second\n", ""):
                 (tmp_path / "token.txt").write_text(content)
                 assert ask(client) == {"authorization": ["Bearer second"]}
@@ -166,7 +167,7 @@ class TestRequestsAndStreams:
             plugin_prints(clientCertificateData=pair.certificate, clientKeyData=pair.key, expirationTimestamp=expires)
 
         issue("first", 2000)
-        with Client(kubeconfig(user=PLUGIN), "east") as client:
+        with Transport(kubeconfig(user=PLUGIN), "east") as client:
             assert ask(client) == {"certificate": "first"}
             for name in ("second", "first"):
                 issue(name, 2999)
@@ -174,7 +175,7 @@ class TestRequestsAndStreams:
 
     def test_a_plugin_runs_again_after_a_401(self, ask, kubeconfig, plugin_prints):
         plugin_prints(token="revoked")
-        with Client(kubeconfig(user=PLUGIN), "east") as client:
+        with Transport(kubeconfig(user=PLUGIN), "east") as client:
             plugin_prints(token="second")
             assert ask(client) == {"authorization": ["Bearer second"]}
 

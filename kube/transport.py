@@ -20,8 +20,9 @@ import urllib3
 import websocket
 from urllib3.contrib.socks import SOCKSProxyManager
 
-from kube.config import KubeconfigError, read_kubeconfig
+from kube.config import read_kubeconfig
 from kube.credentials import Credential, CredentialSource, basic_authorization, impersonation_headers
+from kube.errors import KubeconfigError
 from kube.proxy import checked_url, proxy_for
 from kube.redaction import redact
 
@@ -30,11 +31,9 @@ USER_AGENT = "meshproof"
 
 IDLE_CONNECTIONS = 16
 SUBPROTOCOLS = ("v5.channel.k8s.io", "v4.channel.k8s.io")
-STDIN, STDOUT, STDERR, STATUS = 0, 1, 2, 3
-"""Channels of an exec stream: the first byte of each message."""
 
 
-class Client:
+class Transport:
     """The API server of a kubeconfig context. Thread-safe. Redirects are not followed.
 
     Attributes:

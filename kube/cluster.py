@@ -1,0 +1,314 @@
+"""The Kubernetes API client: objects as plain JSON, container logs, watch and exec, with retries and deadlines."""
+
+from __future__ import annotations
+
+import json
+import re
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, closing, contextmanager, suppress
+from datetime import timedelta
+from functools import partial
+from http import HTTPStatus
+from typing import Any, TypeAlias
+
+from tenacity import Retrying, retry_if_exception, stop_after_attempt, wait_random_exponential
+from urllib3 import BaseHTTPResponse, Timeout
+from urllib3.exceptions import HTTPError, ReadTimeoutError, SSLError
+
+from analysis.core.fleet import ClusterHandle
+from kube.errors import ApiError, ApiTlsError, DeadlineExceeded, ExecFailed, KubeconfigError, PodGone, suppress_status
+from kube.exec import Answer, Completed, ExecStream, deadline_in, run_to_completion
+from kube.transport import Transport, status_message
+
+KubeObject: TypeAlias = dict[str, Any]
+
+EXECS_AT_ONCE = 8
+"""Per cluster. More gain nothing; with 32, a real node completed only 2 per second."""
+
+IDLE_TIMEOUT = timedelta(seconds=45)
+"""For reusing an exec stream: load balancers drop idle connections, the earliest after a minute."""
+
+LOG_TIMESTAMP = re.compile(r"^\d{4}-\d\d-\d\dT[\d:.]+(?:Z|[+-]\d\d:\d\d) ", re.MULTILINE)
+"""What the kubelet puts before each line with `timestamps=true`; of fixed width, so that it sorts as text."""
+
+REQUEST_TIMEOUT = Timeout(total=15)
+TRANSIENT = frozenset({0, HTTPStatus.TOO_MANY_REQUESTS, *range(500, 600)})
+SEVERAL_CONTAINERS = re.compile(r"a container name must be specified .*choose one of: \[([^\s\]]+)")
+
+
+class Cluster:
+    """One region's API server. Thread-safe. Requests raise ApiError, after `attempts` tries if it is transient.
+
+    Attributes:
+        server: the API server's URL.
+        authorities: the trusted CA certificates as PEM; "" for the system's.
+        description: region, server, proxy and context, for messages.
+        retries: how many requests and agent execs were retried.
+
+    Raises:
+        KubeconfigError: the context cannot be used.
+    """
+
+    def __init__(self, handle: ClusterHandle, *, attempts: int = 3) -> None:
+        try:
+            self._transport = transport = Transport(handle.kubeconfig, handle.context)
+        except KubeconfigError as error:
+            where = f"region {handle.region}: kubeconfig {handle.kubeconfig}"
+            raise KubeconfigError(f"{where}: context {handle.context!r} cannot be used: {error}") from None
+        self.region, self.server, self.authorities = handle.region, transport.server, transport.ca_bundle
+        proxy = f" through proxy {transport.proxy}" if transport.proxy else ""
+        self.description = f"{self.region} ({self.server}{proxy}, context {handle.context})"
+        self.retries = 0
+        self._attempts = attempts
+        self._execs = threading.BoundedSemaphore(EXECS_AT_ONCE)
+        self._idle: defaultdict[tuple[str, str], list[tuple[ExecStream, float]]] = defaultdict(list)
+
+    def close(self) -> None:
+        """Close all idle connections and streams."""
+        while self._idle:
+            for stream, _ in self._idle.popitem()[1]:
+                stream.close()
+        self._transport.close()
+
+    def get(self, path: str, **query: str) -> KubeObject:
+        """The object at that path."""
+        return self._request("GET", path, query)
+
+    def items(self, path: str, **query: str) -> list[KubeObject]:
+        """The items of that collection."""
+        return self.get(path, **query).get("items") or []
+
+    def has_namespace(self, name: str) -> bool:
+        """Whether the namespace exists."""
+        with suppress_status(HTTPStatus.NOT_FOUND):
+            self.get(f"/api/v1/namespaces/{name}")
+            return True
+        return False
+
+    def create(self, path: str, body: KubeObject) -> KubeObject:
+        """Create an object in that collection."""
+        return self._request("POST", path, {}, body)
+
+    def update(self, path: str, body: KubeObject, **query: str) -> KubeObject:
+        """Replace the object at that path."""
+        return self._request("PUT", path, query, body)
+
+    def patch(self, path: str, changes: KubeObject) -> KubeObject:
+        """Apply a JSON merge patch (RFC 7396)."""
+        return self._request("PATCH", path, {}, changes)
+
+    def delete(self, path: str, *, grace_seconds: int | None = None) -> None:
+        """Delete an object and its dependents, if it exists. By default a pod gets its own grace period."""
+        options: KubeObject = {"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Background"}
+        if grace_seconds is not None:
+            options["gracePeriodSeconds"] = grace_seconds
+        with suppress_status(HTTPStatus.NOT_FOUND):
+            self._request("DELETE", path, {}, options)
+
+    def text(self, path: str, **query: str) -> str:
+        """The container log at that path.
+
+        A log has no length or end marker, and status 200 is sent before its first line. To detect truncation, its last
+        line is requested first: the log has to reach that line's timestamp.
+
+        Raises:
+            ApiError: it could not be read, or not to its end.
+        """
+        query |= {"timestamps": "true"}
+        last = self._text(path, query | {"tailLines": "1"})
+        log = self._text(path, query)
+        newer = max(LOG_TIMESTAMP.findall(log), default="") > max(LOG_TIMESTAMP.findall(last), default="")
+        if last not in log and not newer:
+            raise ApiError(self.region, f"GET {path}", 0, "the log is truncated")
+        return LOG_TIMESTAMP.sub("", log)
+
+    def _text(self, path: str, query: Mapping[str, str]) -> str:
+        return self._send("GET", path, query, None).data.decode("utf-8", "replace")
+
+    def watch(self, path: str, *, within: timedelta, since: str = "", **query: str) -> Iterator[tuple[str, KubeObject]]:
+        """Yield (event type, object) for each change after the resourceVersion `since`, until `within` has elapsed.
+
+        Without `since`, every existing object comes first, as "ADDED". An expired version is an ApiError 410.
+        """
+        deadline = deadline_in(within)
+        if not since:
+            listed = self.get(path, **query)
+            yield from (("ADDED", item) for item in listed.get("items") or [])
+            since = listed["metadata"]["resourceVersion"]
+        while (left := deadline - time.monotonic()) > 0:
+            query |= {"watch": "true", "resourceVersion": since, "timeoutSeconds": str(int(left) + 1)}
+            response = self._send("GET", path, query, None, stream=Timeout(connect=10, read=left + 10))
+            with self._api_errors(f"watch {path}"), suppress(ReadTimeoutError), response:
+                for event in map(json.loads, filter(bytes.strip, response)):
+                    found = event["object"]
+                    if event["type"] == "ERROR":
+                        raise ApiError(self.region, f"watch {path}", found.get("code", 0), found.get("message", ""))
+                    since = found["metadata"]["resourceVersion"]
+                    yield event["type"], found
+
+    def _request(self, method: str, path: str, query: Mapping[str, str], body: KubeObject | None = None) -> KubeObject:
+        def attempt() -> KubeObject:
+            data = self._send(method, path, query, body).data
+            with suppress(ValueError):
+                if isinstance(found := json.loads(data), dict):
+                    return found
+            raise ApiError(self.region, f"{method} {path}", 0, "the response is not a JSON object")
+
+        def count(_state: object) -> None:
+            self.retries += 1
+
+        return Retrying(
+            stop=stop_after_attempt(self._attempts),
+            wait=wait_random_exponential(multiplier=0.05, max=1.0),
+            retry=retry_if_exception(lambda error: isinstance(error, ApiError) and error.status in TRANSIENT),
+            before_sleep=count,
+            reraise=True,
+        )(attempt)
+
+    def _send(
+        self, method: str, path: str, query: Mapping[str, str], body: KubeObject | None, stream: Timeout | None = None
+    ) -> BaseHTTPResponse:
+        """Send one request. With a `stream` timeout, the body of a successful response is left unread."""
+        timeout = stream or REQUEST_TIMEOUT
+        with self._api_errors(f"{method} {path}"):
+            response = self._transport.request(method, path, query, body, timeout=timeout, stream=bool(stream))
+            if response.status >= HTTPStatus.MULTIPLE_CHOICES:
+                raise ApiError(self.region, f"{method} {path}", response.status, status_message(response.data))
+        return response
+
+    @contextmanager
+    def _api_errors(self, request: str) -> Iterator[None]:
+        try:
+            yield
+        except KubeconfigError as error:
+            raise ApiError(self.region, request, 0, f"no credentials: {error}") from None
+        except SSLError as error:
+            raise ApiTlsError(self.region, request, 0, str(error)) from None
+        except (HTTPError, json.JSONDecodeError, UnicodeDecodeError) as error:
+            raise ApiError(self.region, request, 0, str(error)) from None
+
+    def exec(
+        self,
+        namespace: str,
+        pod: str,
+        command: list[str],
+        *,
+        within: timedelta,
+        stdin: bytes = b"",
+        container: str | None = None,
+        answer: Answer | None = None,
+    ) -> Completed:
+        """Run a command in a pod, by default in its first container, and wait for it to exit. Stdin stays open.
+
+        Raises:
+            PodGone: the pod was deleted or has terminated.
+            DeadlineExceeded: it took longer than `within`, connecting included.
+            ExecFailed: the stream could not be opened, or broke; or see `run_to_completion`.
+        """
+        run = partial(self._exec, namespace, pod, within=within, stdin=stdin, container=container, answer=answer)
+        return run_to_completion(f"{self.region}/{pod}", command, run)
+
+    def _exec(
+        self,
+        namespace: str,
+        pod: str,
+        command: list[str],
+        *,
+        within: timedelta,
+        stdin: bytes,
+        container: str | None,
+        answer: Answer | None,
+    ) -> Completed:
+        with (
+            self._exec_slot(namespace, pod, within) as (path, deadline),
+            closing(self._open(path, command, deadline, container, stdin=bool(stdin))) as stream,
+        ):
+            stream.write(stdin, deadline)
+            return stream.wait(deadline, answer)
+
+    def converse(
+        self,
+        namespace: str,
+        pod: str,
+        command: list[str],
+        *,
+        opening: bytes,
+        stdin: bytes,
+        within: timedelta,
+        answer: Answer | None = None,
+    ) -> Completed:
+        """Send `stdin` to a persistent command (see `ExecStream.wait`) and return its response. Raises as `exec`.
+
+        An idle stream to the pod is reused; otherwise the command is started and sent `opening` first.
+        """
+        with self._exec_slot(namespace, pod, within) as (path, deadline), ExitStack() as cleanup:
+            reused = self._take_idle(namespace, pod)
+            stream = cleanup.enter_context(closing(reused or self._open(path, command, deadline)))
+            stream.write(stdin if reused else opening + stdin, deadline)
+            completed = stream.wait(deadline, answer, persistent=True)
+            if not stream.ended:
+                cleanup.pop_all()
+                self._idle[namespace, pod].append((stream, deadline_in(IDLE_TIMEOUT)))
+            elif reused:
+                raise ExecFailed("the persistent command has exited")
+            return completed
+
+    def start(
+        self, namespace: str, pod: str, command: list[str], *, within: timedelta, container: str | None = None
+    ) -> ExecStream:
+        """Start a command and return its stream, which the caller closes. Raises as `exec`."""
+        with self._exec_slot(namespace, pod, within) as (path, deadline):
+            return self._open(path, command, deadline, container)
+
+    def _take_idle(self, namespace: str, pod: str) -> ExecStream | None:
+        with suppress(IndexError):
+            while True:
+                stream, expires = self._idle[namespace, pod].pop()
+                if time.monotonic() < expires:
+                    return stream
+                stream.close()
+        return None
+
+    @contextmanager
+    def _exec_slot(self, namespace: str, pod: str, within: timedelta) -> Iterator[tuple[str, float]]:
+        """Limit concurrent execs, yield the exec path and the deadline, and name the pod in errors."""
+        path, deadline = f"/api/v1/namespaces/{namespace}/pods/{pod}", deadline_in(within)
+        where, seconds = f"{self.region}/{pod}", within.total_seconds()
+        if not self._execs.acquire(timeout=seconds):
+            raise DeadlineExceeded(f"{where}: no exec could start within {seconds:g} s")
+        try:
+            yield f"{path}/exec", deadline
+        except DeadlineExceeded:
+            raise DeadlineExceeded(f"{where}: no end within {seconds:g} s") from None
+        except ExecFailed as error:
+            self._raise_if_gone(path, where)
+            raise ExecFailed(f"{where}: {error}") from None
+        finally:
+            self._execs.release()
+
+    def _open(
+        self, path: str, command: list[str], deadline: float, container: str | None = None, *, stdin: bool = True
+    ) -> ExecStream:
+        options = {"stdout": "true", "stderr": "true", "stdin": "true" if stdin else None, "container": container}
+        query = [("command", word) for word in command] + [(name, value) for name, value in options.items() if value]
+        try:
+            return ExecStream(self._transport, path, query, deadline)
+        except ExecFailed as error:
+            if not (first := SEVERAL_CONTAINERS.search(str(error))):
+                raise
+            return ExecStream(self._transport, path, [*query, ("container", first[1])], deadline)
+
+    def _raise_if_gone(self, path: str, where: str) -> None:
+        """Distinguish a pod that went away from a broken stream."""
+        try:
+            found = self.get(path)
+        except ApiError as error:
+            if error.status == HTTPStatus.NOT_FOUND:
+                raise PodGone(f"{where} is not there any more") from error
+            return
+        phase = found.get("status", {}).get("phase", "")
+        if found["metadata"].get("deletionTimestamp") or phase in ("Succeeded", "Failed"):
+            raise PodGone(f"{where} is {'being deleted' if phase == 'Running' else phase.lower()}")

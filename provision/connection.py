@@ -1,0 +1,61 @@
+"""Open a `kube.cluster.Cluster` for provisioning, with its errors explained as `ProvisionError`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from http import HTTPStatus
+from http.client import responses
+
+from analysis.core.fleet import ClusterHandle
+from kube.cluster import Cluster
+from kube.errors import ApiError, ApiTlsError, KubeconfigError, ProbeError
+from provision.errors import ProvisionError, UnreachableError
+
+
+@contextmanager
+def connected(handle: ClusterHandle, error_type: type[ProvisionError] = UnreachableError) -> Iterator[Cluster]:
+    """Yield a client; its errors leave the block as `error_type`.
+
+    Requests are not retried: a repeated DELETE could remove a StatefulSet's replacement pod.
+    """
+    try:
+        with closing(Cluster(handle, attempts=1)) as cluster:
+            yield cluster
+    except KubeconfigError as error:
+        remedy = "correct that setting; docs/guides/attach.md lists what is supported in a kubeconfig"
+        raise error_type(str(error), remedy=remedy) from None
+    except ApiError as error:
+        what, cause, remedy = _explain(error, handle)
+        status = f"{error.status} {responses.get(error.status, '')}: " if error.status else ""
+        observed = f"{status}{error.reason} ({error.request})"
+        raise error_type(what, where=cluster.description, observed=observed, cause=cause, remedy=remedy) from None
+    except ProbeError as error:
+        raise error_type("a command in a pod failed", where=handle.region, observed=str(error)) from None
+
+
+def _explain(error: ApiError, handle: ClusterHandle) -> tuple[str, str, str]:
+    """Summary, likely cause and remedy."""
+    if isinstance(error, ApiTlsError):
+        return (
+            "the API server's certificate cannot be trusted",
+            "the kubeconfig has another server's CA, or the certificate has expired or lacks a SAN for this name",
+            "renew the kubeconfig; certificates are always verified",
+        )
+    return {
+        0: (
+            "the API server does not answer",
+            "the address is wrong, a firewall, a proxy or a missing VPN is in the way, or the server is down",
+            f"compare with KUBECONFIG={handle.kubeconfig} kubectl --context {handle.context} version",
+        ),
+        HTTPStatus.UNAUTHORIZED: (
+            "the API server does not accept the credentials",
+            "the token or certificate in the kubeconfig has expired, or is another cluster's",
+            "renew the kubeconfig's credentials",
+        ),
+        HTTPStatus.FORBIDDEN: (
+            "an RBAC permission is missing",
+            "",
+            "apply the output of `meshproof rbac FILE` (for outages, with --disruption) and use its ServiceAccount",
+        ),
+    }.get(error.status, ("the API server answers with an error", "", ""))
