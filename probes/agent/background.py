@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import _socket as socket
+import json
 import os
 import select
+import socket
 import time
 from typing import Any
 
-from probes.agent.codec import from_json, to_json
-from probes.agent.sockets import BUFFER, CONTROL_TIMEOUT, Socket
+from probes.agent.sockets import BUFFER, CONTROL_TIMEOUT
 
 
 class Standing:
@@ -20,17 +20,17 @@ class Standing:
         self.poll = select.epoll()
         self.handlers: dict[int, Any] = {}
         self.running = True
-        self.control = Socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        self.control = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         self.control.bind(control_name(spec["name"]))
         self.control.listen(8)
         self.watch(self.control, self.on_control)
 
-    def watch(self, sock: Socket, handler: Any) -> None:
+    def watch(self, sock: socket.socket, handler: Any) -> None:
         """Call the handler when there is something to read."""
         self.handlers[sock.fileno()] = handler
         self.poll.register(sock.fileno(), select.EPOLLIN)
 
-    def forget(self, sock: Socket) -> None:
+    def forget(self, sock: socket.socket) -> None:
         """Close a connection."""
         del self.handlers[sock.fileno()]
         sock.close()
@@ -55,9 +55,9 @@ class Standing:
         except OSError:
             return
 
-    def answer(self, connection: Socket, word: bytes) -> None:
+    def answer(self, connection: socket.socket, word: bytes) -> None:
         """Say how things stand; "stop" is the end as well."""
-        connection.sendall(to_json(self.state()))
+        connection.sendall(json.dumps(self.state()).encode())
         connection.close()
         if word == b"stop":
             self.running = False
@@ -74,7 +74,7 @@ def control_name(name: str) -> str:
 
 def ask_standing(name: str, word: bytes, patience: float = CONTROL_TIMEOUT) -> dict[str, Any]:
     """Ask a process that goes on by itself. Raises OSError when there is none of that name, or no answer."""
-    with Socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
         sock.settimeout(patience)
         sock.connect(control_name(name))
         sock.sendall(word)
@@ -82,7 +82,7 @@ def ask_standing(name: str, word: bytes, patience: float = CONTROL_TIMEOUT) -> d
         while True:
             data = sock.recv(BUFFER)
             if not data:
-                state: dict[str, Any] = from_json(answer)
+                state: dict[str, Any] = json.loads(answer)
                 return state
             answer += data
 
@@ -105,7 +105,7 @@ def start(kind: type[Standing], operation: dict[str, Any]) -> dict[str, Any]:
         report = pipe.read()
     if not report:
         raise OSError("it ended before it was ready")
-    state: dict[str, Any] = from_json(report)
+    state: dict[str, Any] = json.loads(report)
     if "error" not in state:
         state["started"] = True
     return state
@@ -133,7 +133,7 @@ def run_standing(kind: type[Standing], operation: dict[str, Any], report: int) -
             answer = standing.state()
         except OSError as error:
             answer = {"error": "%s: %s" % (operation["op"], error)}
-        os.write(report, to_json(answer))
+        os.write(report, json.dumps(answer).encode())
         os.close(report)
         if "error" not in answer:
             standing.serve()

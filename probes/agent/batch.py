@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import select
+import socket
 import time
 from typing import Any
 
 from probes.agent.outcomes import INCONCLUSIVE, OPEN
-from probes.agent.sockets import Socket
 
 
 class Batch:
@@ -90,7 +90,7 @@ class Loop:
         self.poll = select.epoll()
         self.handlers: dict[int, Any] = {}
 
-    def watch(self, sock: Socket, mask: int, handler: Any) -> None:
+    def watch(self, sock: socket.socket, mask: int, handler: Any) -> None:
         """Call `handler(fd, mask)` when something happens to the socket. Closing the socket ends it."""
         self.handlers[sock.fileno()] = handler
         self.poll.register(sock.fileno(), mask)

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import _socket as socket
+import socket
 import struct
 import time
 from typing import Any
 
 from probes.agent.background import Standing, start
 from probes.agent.netlink import parse_route, route_to
-from probes.agent.sockets import BUFFER, CONTROL_TIMEOUT, Socket
+from probes.agent.sockets import BUFFER, CONTROL_TIMEOUT
 
 ETH_P_ALL = 3
 SOL_PACKET, PACKET_STATISTICS = 263, 6
@@ -28,9 +28,9 @@ class Captures(Standing):
         self.toward = {address: interface_toward(address) for address in spec["toward"]}
         self.sockets = [self.open(name, spec["filter"]) for name in sorted(set(self.toward.values()))]
 
-    def open(self, interface: str, program: list[list[int]]) -> Socket:
+    def open(self, interface: str, program: list[list[int]]) -> socket.socket:
         """A socket that takes nothing before its filter is in force, and then what passes that interface."""
-        sock = Socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, 0)
+        sock = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, 0)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
         sock.setsockopt(socket.SOL_SOCKET, SO_TIMESTAMPNS, 1)
         attach_filter(sock, program)
@@ -38,7 +38,7 @@ class Captures(Standing):
         self.watch(sock, lambda _mask: self.take(sock))
         return sock
 
-    def take(self, sock: Socket) -> None:
+    def take(self, sock: socket.socket) -> None:
         """Take what there is: [time, interface, whether it went out there, packet]."""
         from binascii import b2a_base64
 
@@ -63,7 +63,7 @@ class Captures(Standing):
         return {"toward": self.toward, "packets": self.packets, "lost": self.lost}
 
 
-def attach_filter(sock: Socket, program: list[list[int]]) -> None:
+def attach_filter(sock: socket.socket, program: list[list[int]]) -> None:
     """Have the kernel give the socket only what a classic BPF program lets through. Raises OSError."""
     from array import array
 
@@ -73,7 +73,7 @@ def attach_filter(sock: Socket, program: list[list[int]]) -> None:
 
 def interface_toward(address: str) -> str:
     """The interface that packets to that address leave by. Raises OSError when there is no way to it."""
-    with Socket(socket.AF_NETLINK, socket.SOCK_RAW, 0) as sock:
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 0) as sock:
         sock.settimeout(CONTROL_TIMEOUT)
         hops = parse_route(route_to(sock, address))["hops"]
     if not hops:
@@ -93,7 +93,7 @@ def send(operation: dict[str, Any], end: float) -> dict[str, Any]:
     protocol = operation["protocol"]
     style = socket.SOCK_DGRAM if protocol == socket.IPPROTO_UDP else socket.SOCK_RAW
     refusals = [""] * len(operation["packets"])
-    with Socket(socket.AF_INET, style, protocol) as sock:
+    with socket.socket(socket.AF_INET, style, protocol) as sock:
         sock.settimeout(max(0.001, end - time.monotonic()))
         if operation.get("source"):
             sock.bind((operation["source"], 0))

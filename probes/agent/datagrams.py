@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-import _socket as socket
 import os
 import select
+import socket
 import struct
 import time
-from typing import TYPE_CHECKING, Any
+from collections import deque
+from typing import Any
 
 from probes.agent.batch import Batch, Loop
 from probes.agent.linux import IP_RECVERR, IP_TTL
 from probes.agent.outcomes import DROPPED, OPEN, Notice, outcome_of_errno, outcome_of_notice, read_notice
-from probes.agent.sockets import BUFFER, Socket
-
-if TYPE_CHECKING:
-    from collections import deque
-else:
-    from _collections import deque
+from probes.agent.sockets import BUFFER
 
 
 class DatagramBatch(Batch):
@@ -31,7 +27,7 @@ class DatagramBatch(Batch):
         # When to repeat or to give up, in the order of time because the interval is always the same.
         self.due: deque[tuple[float, int]] = deque()
         self.remarks: dict[int, str] = {}
-        self.sock: Socket
+        self.sock: socket.socket
 
     def open(self, loop: Loop) -> None:
         """Open the socket, with its error queue."""
@@ -153,9 +149,9 @@ class DatagramBatch(Batch):
                 return index
         return None
 
-    def make_socket(self) -> Socket:
+    def make_socket(self) -> socket.socket:
         """A UDP socket."""
-        return Socket(socket.AF_INET, socket.SOCK_DGRAM)
+        return socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
 
     def body(self, index: int, attempt: int) -> bytes:
         """What every datagram carries: a token that nobody can guess."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import _socket as socket
+import socket
 import struct
 from typing import Any
 

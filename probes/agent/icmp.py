@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import _socket as socket
+import socket
 import struct
 from typing import Any
 
 from probes.agent.datagrams import TOKEN, DatagramBatch
 from probes.agent.linux import IP_RECVTTL, IP_TTL
 from probes.agent.outcomes import ICMP_ECHO, ICMP_ECHO_REPLY, OPEN
-from probes.agent.sockets import Socket
 
 
 class IcmpBatch(DatagramBatch):
@@ -18,12 +17,12 @@ class IcmpBatch(DatagramBatch):
     raw = False
     identifier = 0
 
-    def make_socket(self) -> Socket:
+    def make_socket(self) -> socket.socket:
         """A ping socket, else a raw one. Both need leave: ping_group_range, or CAP_NET_RAW."""
         try:
-            sock = Socket(socket.AF_INET, socket.SOCK_DGRAM, socket.IPPROTO_ICMP)
+            sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM, socket.IPPROTO_ICMP)
         except PermissionError:
-            sock = Socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_ICMP)
+            sock = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_ICMP)
             self.raw = True
             self.identifier = struct.unpack("!H", self.nonce[:2])[0]
         sock.setsockopt(socket.IPPROTO_IP, IP_RECVTTL, 1)

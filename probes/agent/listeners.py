@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import _socket as socket
 import errno
+import socket
 import time
 from typing import Any
 
 from probes.agent.background import Standing, ask_standing, start
-from probes.agent.sockets import BUFFER, Socket
+from probes.agent.sockets import BUFFER
 
 BACKLOG = 4096
 ECHOED = 512  # no answer of a listener is larger than what it fits into
@@ -28,7 +28,7 @@ class Listeners(Standing):
         self.identity = spec["identity"].encode("ascii")
         self.received = 0
         self.seen: dict[str, dict[str, int]] = {"tcp": {}, "udp": {}, "sink": {}, "marked": {}}
-        self.awaited: list[tuple[Socket, str, int]] = []
+        self.awaited: list[tuple[socket.socket, str, int]] = []
         self.ports: dict[str, list[int]] = {}
         for kind, style, handler in (
             ("tcp", socket.SOCK_STREAM, self.on_tcp),
@@ -39,7 +39,7 @@ class Listeners(Standing):
 
     def listen(self, address: str, port: int, style: int, handler: Any) -> int:
         """Bind and listen; the port that it became."""
-        sock = Socket(socket.AF_INET, style | socket.SOCK_NONBLOCK)
+        sock = socket.socket(socket.AF_INET, style | socket.SOCK_NONBLOCK)
         if style == socket.SOCK_STREAM:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         else:
@@ -63,7 +63,7 @@ class Listeners(Standing):
         """Who we are and whom we see."""
         return b"%s %s %d\n" % (self.identity, peer[0].encode("ascii"), peer[1])
 
-    def on_tcp(self, sock: Socket) -> None:
+    def on_tcp(self, sock: socket.socket) -> None:
         """Say the greeting and close, for all who wait. Closing first keeps TIME_WAIT off the probing side."""
         for _ in range(64):
             try:
@@ -77,7 +77,7 @@ class Listeners(Standing):
                 pass  # the peer is gone already
             connection.close()
 
-    def on_udp(self, sock: Socket) -> None:
+    def on_udp(self, sock: socket.socket) -> None:
         """Echo the start of each datagram behind the greeting: a short answer needs no room on the way back."""
         for _ in range(64):
             try:
@@ -90,7 +90,7 @@ class Listeners(Standing):
             except OSError:
                 return
 
-    def on_sink(self, sock: Socket) -> None:
+    def on_sink(self, sock: socket.socket) -> None:
         """Say the greeting and swallow."""
         try:
             connection, peer = sock.accept()
@@ -102,7 +102,7 @@ class Listeners(Standing):
         total = [0]
         self.watch(connection, lambda mask: self.swallow(connection, total))
 
-    def swallow(self, connection: Socket, total: list[int]) -> None:
+    def swallow(self, connection: socket.socket, total: list[int]) -> None:
         """Read what is there; at the end of it say how much it was."""
         try:
             for _ in range(16):
@@ -130,7 +130,7 @@ class Listeners(Standing):
         """Whether so many marks that begin like that are there."""
         return sum(mark.startswith(prefix) for mark in self.seen["marked"]) >= number
 
-    def answer(self, connection: Socket, word: bytes) -> None:
+    def answer(self, connection: socket.socket, word: bytes) -> None:
         """Answer when the marks have come that are asked for, or else at once."""
         if not word.startswith(b"marked "):
             super().answer(connection, word)

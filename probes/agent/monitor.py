@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import select
 import sys
 import time
 from typing import Any
 
 from probes.agent.batch import Loop
-from probes.agent.codec import to_json
 from probes.agent.outcomes import OPEN
 from probes.agent.probing import make_batch
 from probes.agent.protocols import check_greeting
@@ -36,7 +36,9 @@ def watch(operation: dict[str, Any], end: float) -> dict[str, Any]:
         answered = [outcome == OPEN for outcome in paths.outcome]
         answers = [answer or "" for answer in names.columns["answer"]]
         rounds += 1
-        sys.stdout.buffer.write(ROUND_MARK + to_json([rounds, began, time.monotonic(), answered, answers]) + b"\n")
+        sys.stdout.buffer.write(
+            ROUND_MARK + json.dumps([rounds, began, time.monotonic(), answered, answers]).encode() + b"\n"
+        )
         sys.stdout.buffer.flush()
         if select.select([0], [], [], max(0.0, began + operation["every"] - time.monotonic()))[0]:
             sys.stdin.buffer.readline()
@@ -56,7 +58,7 @@ def hold(operation: dict[str, Any], end: float) -> dict[str, Any]:
         sock.setblocking(False)
         confirmed, last, sent = 0, 0.0, 0
         while time.monotonic() < stop:
-            sys.stdout.buffer.write(ROUND_MARK + to_json([time.monotonic(), last, []]) + b"\n")
+            sys.stdout.buffer.write(ROUND_MARK + json.dumps([time.monotonic(), last, []]).encode() + b"\n")
             sys.stdout.buffer.flush()
             try:
                 sent += sock.send(b".")

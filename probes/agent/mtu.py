@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import _socket as socket
 import errno
+import socket
 import time
 from typing import Any
 
@@ -14,7 +14,6 @@ from probes.agent.linux import IP_MTU_DISCOVER, IP_PMTUDISC_DO, IP_PMTUDISC_PROB
 from probes.agent.netlink import RTM_GETLINK, dump, parse_link, parse_route, route_to
 from probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN, REFUSED, Notice
 from probes.agent.protocols import Greeting
-from probes.agent.sockets import Socket
 from probes.agent.tcp import TcpBatch
 from probes.agent.udp import UdpBatch
 
@@ -189,7 +188,7 @@ class Search:
 def mtu(operation: dict[str, Any], end: float) -> dict[str, Any]:
     """Find the largest packet for every target, all at once."""
     targets = operation["targets"]
-    with Socket(socket.AF_NETLINK, socket.SOCK_RAW, 0) as sock:
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 0) as sock:
         sock.bind((0, 0))
         sock.settimeout(max(0.001, end - time.monotonic()))
         devices = {link["index"]: link["mtu"] for link in map(parse_link, dump(sock, RTM_GETLINK, bytes(16)))}
@@ -222,7 +221,7 @@ def mtu(operation: dict[str, Any], end: float) -> dict[str, Any]:
     return {"targets": answers}
 
 
-def path_of(sock: Socket, address: str, devices: dict[int, int]) -> dict[str, Any]:
+def path_of(sock: socket.socket, address: str, devices: dict[int, int]) -> dict[str, Any]:
     """The MTU of the route to an address, None when it has none of its own, and that of its device."""
     try:
         route = parse_route(route_to(sock, address))

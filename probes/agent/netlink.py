@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import _socket as socket
 import os
+import socket
 import struct
 import time
 from typing import Any
 
-from probes.agent.sockets import BUFFER, Socket
+from probes.agent.sockets import BUFFER
 
 RTM_GETLINK, RTM_GETADDR, RTM_GETROUTE, RTM_GETNEIGH = 18, 22, 26, 30
 NLMSG_ERROR, NLMSG_DONE = 2, 3
@@ -31,7 +31,7 @@ ROUTE_KINDS = {
 
 def kernel(_operation: dict[str, Any], end: float) -> dict[str, Any]:
     """Routes, links, addresses, neighbours and forwarding entries, IPv4."""
-    with Socket(socket.AF_NETLINK, socket.SOCK_RAW, 0) as sock:
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 0) as sock:
         sock.bind((0, 0))
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
         sock.settimeout(max(0.001, end - time.monotonic()))
@@ -53,7 +53,7 @@ def kernel(_operation: dict[str, Any], end: float) -> dict[str, Any]:
         }
 
 
-def dump(sock: Socket, kind: int, header: bytes) -> list[bytes]:
+def dump(sock: socket.socket, kind: int, header: bytes) -> list[bytes]:
     """The bodies of all messages that answer a netlink dump request. Raises OSError when the kernel refuses it."""
     sock.send(struct.pack("=IHHII", 16 + len(header), kind, NLM_F_REQUEST_DUMP, kind, 0) + header)
     bodies: list[bytes] = []
@@ -175,7 +175,7 @@ def parse_neighbour(body: bytes) -> dict[str, Any]:
 RTM_F_FIB_MATCH = 0x2000
 
 
-def route_to(sock: Socket, address: str) -> bytes:
+def route_to(sock: socket.socket, address: str) -> bytes:
     """The body of the kernel's answer to which route leads there: the table's entry. Raises OSError."""
     header = struct.pack("=BBBBBBBBI", socket.AF_INET, 32, 0, 0, 0, 0, 0, 0, RTM_F_FIB_MATCH)
     header += struct.pack("=HH", 8, 1) + socket.inet_aton(address)  # RTA_DST

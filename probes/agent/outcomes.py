@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import _socket as socket
 import errno
 import os
+import socket
 import struct
 from typing import Any
 
 from probes.agent.linux import IP_RECVERR, MSG_ERRQUEUE
-from probes.agent.sockets import Socket
 
 OPEN, REFUSED, DROPPED, PROHIBITED, INCONCLUSIVE = "open", "refused", "dropped", "prohibited", "inconclusive"
 ORIGIN_LOCAL, ORIGIN_ICMP = 1, 2
@@ -50,7 +49,7 @@ class Notice:
         return "ICMP %s, says %s" % (what, self.offender)
 
 
-def read_notice(sock: Socket) -> tuple[bytes, Any, Notice | None] | None:
+def read_notice(sock: socket.socket) -> tuple[bytes, Any, Notice | None] | None:
     """Take one entry from the error queue: (quoted bytes, original destination, notice); None when it is empty."""
     try:
         data, ancillary, _flags, address = sock.recvmsg(2048, 512, MSG_ERRQUEUE)

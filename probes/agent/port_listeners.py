@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import _socket as socket
+import socket
 from typing import Any
 
 from probes.agent.background import ask_standing, start
 from probes.agent.datagrams import TOKEN
 from probes.agent.linux import SCTP
 from probes.agent.listeners import BACKLOG, ECHOED, Listeners
-from probes.agent.sockets import BUFFER, Socket
+from probes.agent.sockets import BUFFER
 
 
 class Doors(Listeners):
@@ -26,7 +26,7 @@ class Doors(Listeners):
         """Bind to that port and listen; 0 when it cannot be had."""
         kind = "sctp" if protocol else "tcp" if style == socket.SOCK_STREAM else "udp"
         try:
-            sock = Socket(socket.AF_INET, style | socket.SOCK_NONBLOCK, protocol)
+            sock = socket.socket(socket.AF_INET, style | socket.SOCK_NONBLOCK, protocol)
             if style == socket.SOCK_STREAM:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             else:
@@ -42,7 +42,7 @@ class Doors(Listeners):
         self.watch(sock, lambda mask: knocked(sock, kind, bound))
         return bound
 
-    def on_streams(self, sock: Socket, kind: str, port: int) -> None:
+    def on_streams(self, sock: socket.socket, kind: str, port: int) -> None:
         """Say the greeting and close, for all who wait."""
         for _ in range(64):
             try:
@@ -56,7 +56,7 @@ class Doors(Listeners):
                 pass  # the peer is gone already
             connection.close()
 
-    def on_datagrams(self, sock: Socket, kind: str, _port: int) -> None:
+    def on_datagrams(self, sock: socket.socket, kind: str, _port: int) -> None:
         """Note which probe it is, whoever it seems to come from, and echo its start behind the greeting."""
         for _ in range(64):
             try:
@@ -70,7 +70,7 @@ class Doors(Listeners):
             except OSError:
                 continue
 
-    def answer(self, connection: Socket, word: bytes) -> None:
+    def answer(self, connection: socket.socket, word: bytes) -> None:
         """Answer, and forget who knocked when that was asked for."""
         super().answer(connection, word)
         if word == b"account":

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import _socket as socket
 import errno
 import resource
 import select
+import socket
 import time
 from typing import Any
 

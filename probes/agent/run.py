@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import resource
+import signal
 import time
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import Any, BinaryIO
 
 from probes.agent.authentication import enter
 from probes.agent.batch import Loop
 from probes.agent.capture import capture, send
 from probes.agent.clocks import clock
-from probes.agent.codec import from_json, to_json
 from probes.agent.listeners import counters, listen, marked, stop
 from probes.agent.monitor import hold, watch
 from probes.agent.mtu import mtu
@@ -24,11 +25,6 @@ from probes.agent.sockets import CONTROL_TIMEOUT
 from probes.agent.sysctl import read
 from probes.agent.tls import tls
 from probes.agent.transfer import transfer
-
-if TYPE_CHECKING:
-    import signal
-else:
-    import _signal as signal
 
 MARK = b"\x1eRESULT "
 HARD_STOP = 2.0  # seconds after the plan's deadline at which the kernel ends the agent
@@ -89,9 +85,9 @@ def main(source: BinaryIO, sink: BinaryIO) -> None:
     size = source.readline()
     while size and not size.strip().isdigit():  # said to the agent before, which had come to its end by then
         size = source.readline()
-    plan = from_json(source.read(int(size)))
+    plan = json.loads(source.read(int(size)))
     # Whatever happens to the one who asked, the agent does not stay.
     signal.setitimer(signal.ITIMER_REAL, plan["deadline"] + 2 * CONTROL_TIMEOUT + HARD_STOP)
-    result = to_json(run(plan))
+    result = json.dumps(run(plan), separators=(",", ":")).encode()
     sink.write(MARK + b"%d " % len(result) + result + b"\n")
     sink.flush()

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import _socket as socket
 import errno
 import select
+import socket
 import struct
 import time
 from typing import Any
@@ -13,7 +13,6 @@ from probes.agent.batch import Batch, Loop
 from probes.agent.linux import IP_RECVERR, RESET_ON_CLOSE
 from probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN, outcome_of_errno, outcome_of_notice, read_notice
 from probes.agent.protocols import Dialogue
-from probes.agent.sockets import Socket
 
 DIALOGUE = 1 << 11  # most is said in fewer bytes, and the buffer is made anew for each probe
 TCP_HANDSHAKE = struct.Struct("68xI28xI")  # the start of struct tcp_info: round trip in µs, retransmissions
@@ -29,7 +28,7 @@ class TcpBatch(Batch):
         self.dialogue = dialogue
         self.loop: Loop
         # By file descriptor, oldest first: all have the same timeout, so the first is the first to expire.
-        self.live: dict[int, tuple[int, Socket, float]] = {}
+        self.live: dict[int, tuple[int, socket.socket, float]] = {}
         self.heard: dict[int, bytes] = {}
 
     def open(self, loop: Loop) -> None:
@@ -55,7 +54,7 @@ class TcpBatch(Batch):
         """Start one connection; False when there are no file descriptors left and waiting will free some."""
         target = self.targets[index]
         try:
-            sock = Socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK, self.protocol)
+            sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK, self.protocol)
         except OSError as error:
             if self.live:
                 return False

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import _socket as socket
 import errno
 import os
+import socket
 import time
 from typing import Any
 
 from probes.agent.outcomes import DROPPED, OPEN, outcome_of_errno
-from probes.agent.sockets import Socket, connect
+from probes.agent.sockets import connect
 
 REACHED_WITHIN = 3.0  # seconds: the kernel sends a second SYN after one, and a server that is busy answers all the same
 
@@ -33,7 +33,7 @@ def tls(operation: dict[str, Any], end: float) -> dict[str, Any]:
     return {"targets": answers}
 
 
-def reach(target: dict[str, Any], timeout: float) -> tuple[Socket | None, dict[str, Any]]:
+def reach(target: dict[str, Any], timeout: float) -> tuple[socket.socket | None, dict[str, Any]]:
     """A connection to a target, None where none comes about; and what came of it."""
     timeout = min(timeout, REACHED_WITHIN)
     try:

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import _socket as socket
 import select
+import socket
 import struct
 import time
 from typing import Any
 
 from probes.agent.outcomes import OPEN
 from probes.agent.protocols import check_greeting
-from probes.agent.sockets import CONTROL_TIMEOUT, Socket, connect
+from probes.agent.sockets import CONTROL_TIMEOUT, connect
 
 PROGRESS_TICK = 0.02  # seconds; the kernel says nothing when a segment is confirmed, so it is asked
 RATES_AGREE = 0.95  # share of the best rate that the second best must have for both to be believed
@@ -74,7 +74,7 @@ class Progress:
         longest: the longest time in which it did not.
     """
 
-    def __init__(self, sock: Socket, patience: float | None) -> None:
+    def __init__(self, sock: socket.socket, patience: float | None) -> None:
         self.sock = sock
         self.patience = patience
         self.poll = select.poll()
@@ -96,13 +96,13 @@ class Progress:
                 return True
 
 
-def tcp_info(sock: Socket, kind: str, offset: int) -> int:
+def tcp_info(sock: socket.socket, kind: str, offset: int) -> int:
     """One field of the kernel's account of a connection (linux/tcp.h, struct tcp_info)."""
     info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 256)
     return int(struct.unpack_from(kind, info, offset)[0])
 
 
-def read_line(sock: Socket) -> bytes:
+def read_line(sock: socket.socket) -> bytes:
     """One line, or what came before the end."""
     line = b""
     while not line.endswith(b"\n"):

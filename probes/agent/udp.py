@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import _socket as socket
+import socket
 from typing import Any
 
 from probes.agent.batch import Loop

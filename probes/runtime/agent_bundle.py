@@ -57,6 +57,4 @@ class Module:
             case ast.Import() | ast.ImportFrom():
                 self.imports.append(ast.unparse(statement))
                 return True
-            case ast.If(test=ast.Name(id="TYPE_CHECKING")):
-                return all(self._leaves_out(otherwise) for otherwise in statement.orelse)
         return False

@@ -33,7 +33,7 @@ CLOCK_MARK = b"\x1eCLOCK\n"
 """By which an agent asks what time it is here."""
 ROUND_MARK = b"\x1eROUND "
 """Before what a watching agent found in a round: as the operation "watch" tells it."""
-BOOT = """import os,sys,marshal,select,signal,_frozen_importlib_external as f
+BOOT = """import os,sys,marshal,select,signal,importlib.util as f
 def r():
  n=d=b''
  while n[-1:]!=b'\\n':n+=os.read(0,1) or sys.exit(1)

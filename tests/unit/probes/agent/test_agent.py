@@ -10,11 +10,14 @@ import threading
 import time
 from contextlib import contextmanager
 from datetime import timedelta
+from inspect import getsource
 from pathlib import Path
 
 import pytest
 
+from probes.database import relay
 from probes.runtime.agent_bundle import agent_source
+from probes.runtime.agent_client import BOOT
 
 LISTEN = "0A"  # as /proc/net/tcp writes the state
 
@@ -297,16 +300,17 @@ def test_the_kernel_dump_holds_what_ip_configured(in_namespace):
 
 STANDARD_IN_3_8 = {
     *("__future__", "errno", "os", "resource", "select", "struct", "sys", "time"),
-    *("_collections", "_json", "_signal", "_socket"),
-    *("json", "base64", "ssl", "threading"),  # where there is no _json; for handshakes
+    *("collections", "contextlib", "importlib", "json", "marshal", "queue", "signal", "socket"),
+    *("base64", "ssl", "threading"),  # for handshakes
     *("array", "binascii"),  # for captures
     *("hashlib", "hmac"),  # for logins with a password
 }
-SLOW_TO_IMPORT = {"collections", "enum", "json", "re", "signal", "socket", "ssl", "typing"}
+SLOW_TO_IMPORT = {"ssl", "typing"}
 
 
-def test_the_agent_is_valid_python_3_8_and_needs_the_standard_library_alone():
-    tree = ast.parse(agent_source(), feature_version=(3, 8))
+@pytest.mark.parametrize("source", [agent_source(), BOOT, getsource(relay)], ids=["agent", "boot", "relay"])
+def test_code_for_pods_is_python_3_8_and_imports_only_public_standard_modules(source):
+    tree = ast.parse(source, feature_version=(3, 8))
     imported = set()
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
@@ -314,6 +318,7 @@ def test_the_agent_is_valid_python_3_8_and_needs_the_standard_library_alone():
         elif isinstance(node, ast.ImportFrom):
             assert node.level == 0
             imported.add((node.module or "").partition(".")[0])
+    assert {name for name in imported if name.startswith("_")} <= {"__future__"}
     assert imported <= STANDARD_IN_3_8
 
 

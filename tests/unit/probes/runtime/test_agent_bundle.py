@@ -83,14 +83,14 @@ def test_modules_that_import_each_other_are_not_put_together(tmp_path: Path, mon
 def test_only_what_the_pod_needs_is_left_of_a_module(tmp_path: Path, monkeypatch):
     (tmp_path / "first.py").write_text('"""Gone."""\n\nimport os\n\nONE = 1  # stays\n"""Stays."""\n')
     (tmp_path / "second.py").write_text(
-        "from __future__ import annotations\n\nimport os\nfrom typing import TYPE_CHECKING, Any\n\n"
+        "from __future__ import annotations\n\nimport os\nfrom typing import Any\n\n"
         "from probes.agent.first import (\n    ONE,\n)\n\n"
-        "if TYPE_CHECKING:\n    import signal\nelse:\n    import _signal as signal\n\n\n"
+        "import signal\n\n\n"
         "def two() -> Any:\n    return ONE, signal\n"
     )
     monkeypatch.setattr(agent_bundle, "FOLDER", tmp_path)
     assert agent_source.__wrapped__() == (
-        "from __future__ import annotations\n\nimport os\nimport _signal as signal\n\n\n"
+        "from __future__ import annotations\n\nimport os\nimport signal\n\n\n"
         '# --- first ---\n\nONE = 1  # stays\n"""Stays."""\n\n\n'
         "# --- second ---\n\ndef two() -> Any:\n    return ONE, signal\n"
     )
