@@ -9,11 +9,10 @@ import ssl
 from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import IPv4Address
-from typing import Any, cast
+from typing import Any
 
 from grpclib.client import Channel, Handler
 from grpclib.config import Configuration
-from grpclib.encoding.base import CodecBase
 from grpclib.exceptions import StreamTerminatedError
 from grpclib.protocol import H2Protocol
 
@@ -115,16 +114,6 @@ def _context(tls: Tls) -> ssl.SSLContext:
     return context
 
 
-class _RawCodec(CodecBase):
-    __content_subtype__ = "proto"
-
-    def encode(self, message: Any, message_type: Any) -> bytes:
-        return cast(bytes, message)
-
-    def decode(self, data: bytes, message_type: Any) -> bytes:
-        return data
-
-
 class _Protocol(H2Protocol):
     """HTTP/2 that remembers when it was first spoken to, and why its connection was lost."""
 
@@ -162,7 +151,7 @@ class StoreChannel(Channel):
     """A channel over a socket of a network namespace, which is opened once."""
 
     def __init__(self, target: Target, context: ssl.SSLContext) -> None:
-        super().__init__(target.host, target.port, codec=_RawCodec(), ssl=context, config=Configuration())
+        super().__init__(target.host, target.port, ssl=context, config=Configuration())
         self._target = target
         self._context = context
         self._opened: _Protocol | None = None

@@ -2,6 +2,8 @@
 
 An `EtcdClient` is one connection, made from a given network namespace and never made again: who needs the store for
 long connects anew with a `Backoff`. Every call has a deadline. What goes wrong is an `EtcdError`.
+
+Only the generated messages of aetcd are used: its client has no TLS and cannot connect from another network namespace.
 """
 
 from __future__ import annotations
@@ -12,12 +14,12 @@ from collections.abc import AsyncGenerator, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from types import TracebackType
-from typing import Self
+from typing import Any, Self
 
+from aetcd import rpc
 from grpclib.const import Cardinality, Status
 from grpclib.exceptions import GRPCError, ProtocolError, StreamTerminatedError
 
-from lab.cilium import wire
 from lab.cilium.connection import (
     CompactedError,
     EtcdError,
@@ -28,7 +30,6 @@ from lab.cilium.connection import (
     Tls,
     UnreachableError,
 )
-from lab.cilium.wire import Message
 
 DEADLINE_S = 5.0
 BATCH = 100
@@ -122,56 +123,32 @@ class EtcdClient:
         self.close()
 
     async def get(self, key: str) -> KeyValue | None:
-        """One key, or None.
-
-        Raises:
-            EtcdError: the store could not be asked, or refused.
-        """
-        answer = await self._range(wire.encode((1, key)))
+        """One key, or None."""
+        answer = await self._range(key)
         return answer.items[0] if answer.items else None
 
     async def get_prefix(self, prefix: str) -> Range:
-        """All keys that start with `prefix`.
-
-        Raises:
-            EtcdError: the store could not be asked, or refused.
-        """
-        return await self._range(wire.encode((1, prefix), (2, prefix_end(prefix))))
+        """All keys that start with `prefix`."""
+        return await self._range(prefix, prefix_end(prefix))
 
     async def put(self, key: str, value: bytes, lease: int = 0) -> None:
-        """Write a key.
-
-        Raises:
-            EtcdError: the store could not be asked, or refused.
-        """
-        await self._call("KV/Put", _put(key, value, lease))
+        """Write a key."""
+        await self._call("KV/Put", key=key.encode(), value=value, lease=lease)
 
     async def delete(self, key: str) -> int:
-        """Delete a key; returns how many there were.
-
-        Raises:
-            EtcdError: the store could not be asked, or refused.
-        """
-        return (await self._call("KV/DeleteRange", wire.encode((1, key)))).number(2)
+        """Delete a key; returns how many there were."""
+        return int((await self._call("KV/DeleteRange", key=key.encode())).deleted)
 
     async def delete_prefix(self, prefix: str) -> int:
-        """Delete all keys that start with `prefix`; returns how many there were.
-
-        Raises:
-            EtcdError: the store could not be asked, or refused.
-        """
-        return (await self._call("KV/DeleteRange", wire.encode((1, prefix), (2, prefix_end(prefix))))).number(2)
+        """Delete all keys that start with `prefix`; returns how many there were."""
+        return int((await self._call("KV/DeleteRange", key=prefix.encode(), range_end=prefix_end(prefix))).deleted)
 
     async def write(self, puts: Sequence[tuple[str, bytes]], deletes: Sequence[str] = (), lease: int = 0) -> None:
-        """Write and delete many keys, in transactions of a hundred.
-
-        Raises:
-            EtcdError: the store could not be asked, or refused.
-        """
-        operations = [wire.nested(2, wire.nested(2, _put(key, value, lease))) for key, value in puts]
-        operations += [wire.nested(2, wire.nested(3, wire.encode((1, key)))) for key in deletes]
+        """Write and delete many keys, in transactions of a hundred."""
+        operations = [{"request_put": {"key": key.encode(), "value": value, "lease": lease}} for key, value in puts]
+        operations += [{"request_delete_range": {"key": key.encode()}} for key in deletes]
         for start in range(0, len(operations), BATCH):
-            await self._call("KV/Txn", b"".join(operations[start : start + BATCH]))
+            await self._call("KV/Txn", success=operations[start : start + BATCH])
 
     async def watch(self, prefixes: Iterable[str], revision: int) -> AsyncGenerator[tuple[StoreChange, ...], None]:
         """Changes of all keys below these prefixes, from `revision` on, until the caller ends it.
@@ -182,90 +159,67 @@ class EtcdClient:
         """
         try:
             async with self._channel.request(
-                "/etcdserverpb.Watch/Watch", Cardinality.STREAM_STREAM, bytes, bytes
+                "/etcdserverpb.Watch/Watch", Cardinality.STREAM_STREAM, rpc.WatchRequest, rpc.WatchResponse
             ) as stream:
                 for prefix in prefixes:
-                    create = wire.encode((1, prefix), (2, prefix_end(prefix)), (3, revision))
-                    await stream.send_message(wire.nested(1, create))
-                while (data := await stream.recv_message()) is not None:
-                    answer = Message(data)
-                    if answer.number(4):
+                    create = {"key": prefix.encode(), "range_end": prefix_end(prefix), "start_revision": revision}
+                    await stream.send_message(rpc.WatchRequest(create_request=create))
+                async for answer in stream:
+                    if answer.canceled:
                         raise _cancelled(answer)
-                    if events := answer.messages(11):
-                        yield tuple(_change(event) for event in events)
+                    if answer.events:
+                        yield tuple(map(_change, answer.events))
         except _FAILURES as error:
             raise self._failure("Watch", error) from error
         raise UnreachableError(f"the store at {self.target} ended the watch")
 
     async def grant_lease(self, seconds: int) -> int:
-        """A lease for keys that are to go when nobody keeps it alive.
-
-        Raises:
-            EtcdError: the store could not be asked, or refused.
-        """
-        return (await self._call("Lease/LeaseGrant", wire.encode((1, seconds)))).number(2)
+        """A lease for keys that are to go when nobody keeps it alive."""
+        return int((await self._call("Lease/LeaseGrant", TTL=seconds)).ID)
 
     async def keep_alive(self, lease: int) -> bool:
-        """Renew a lease once; False when it has ended.
-
-        Raises:
-            EtcdError: the store could not be asked, or refused.
-        """
-        answer = await self._call("Lease/LeaseKeepAlive", wire.encode((1, lease)), Cardinality.STREAM_STREAM)
-        return answer.number(3) > 0
+        """Renew a lease once; False when it has ended."""
+        answer = await self._call("Lease/LeaseKeepAlive", Cardinality.STREAM_STREAM, ID=lease)
+        return bool(answer.TTL > 0)
 
     async def version(self) -> str:
-        """The version of the store's program.
-
-        Raises:
-            EtcdError: the store could not be asked, or refused.
-        """
-        return (await self._call("Maintenance/Status", b"")).text(2)
+        """The version of the store's program."""
+        return str((await self._call("Maintenance/Status")).version)
 
     async def add_user(self, name: str, roles: Sequence[str]) -> None:
-        """A user who is known by the common name of a certificate and has no password.
-
-        Raises:
-            EtcdError: the store could not be asked, or refused.
-        """
-        await self._call("Auth/UserAdd", wire.encode((1, name)) + wire.nested(3, wire.encode((1, 1))))
+        """A user who is known by the common name of a certificate and has no password."""
+        await self._call("Auth/UserAdd", name=name, options={"no_password": True})
         for role in roles:
-            await self._call("Auth/UserGrantRole", wire.encode((1, name), (2, role)))
+            await self._call("Auth/UserGrantRole", user=name, role=role)
 
     async def add_role(self, name: str, permission: Permission, ranges: Sequence[tuple[str, bytes]]) -> None:
-        """A role with one permission on ranges of keys, each a first key and an end (b"" for the key alone).
-
-        Raises:
-            EtcdError: the store could not be asked, or refused.
-        """
-        await self._call("Auth/RoleAdd", wire.encode((1, name)))
+        """A role with one permission on ranges of keys, each a first key and an end (b"" for the key alone)."""
+        await self._call("Auth/RoleAdd", name=name)
         for key, end in ranges:
-            granted = wire.encode((1, permission.value), (2, key), (3, end))
-            await self._call("Auth/RoleGrantPermission", wire.encode((1, name)) + wire.nested(2, granted))
+            granted = rpc.Permission(permType=permission.value, key=key.encode(), range_end=end)
+            await self._call("Auth/RoleGrantPermission", name=name, perm=granted)
 
     async def enable_authentication(self) -> None:
-        """From now on everybody has the permissions of their roles, and no others.
+        """From now on everybody has the permissions of their roles, and no others."""
+        await self._call("Auth/AuthEnable")
 
-        Raises:
-            EtcdError: the store could not be asked, or refused.
-        """
-        await self._call("Auth/AuthEnable", b"")
+    async def _range(self, key: str, end: bytes = b"") -> Range:
+        answer = await self._call("KV/Range", key=key.encode(), range_end=end)
+        items = (KeyValue(kv.key.decode(errors="replace"), kv.value, kv.mod_revision, kv.lease) for kv in answer.kvs)
+        return Range(tuple(items), answer.header.revision, answer.header.cluster_id)
 
-    async def _range(self, request: bytes) -> Range:
-        answer = await self._call("KV/Range", request)
-        items = tuple(KeyValue(row.text(1), row.bytes(5), row.number(3), row.number(6)) for row in answer.messages(2))
-        header = answer.message(1)
-        return Range(items, header.number(3), header.unsigned(1))
-
-    async def _call(self, method: str, request: bytes, cardinality: Cardinality = Cardinality.UNARY_UNARY) -> Message:
-        name = f"/etcdserverpb.{method}"
+    async def _call(self, method: str, cardinality: Cardinality = Cardinality.UNARY_UNARY, **fields: object) -> Any:
+        """Call "Service/Method" of etcd's rpc.proto with a request of these fields, and return the response."""
+        service, name = method.split("/")
+        signature = rpc.rpc_pb2.DESCRIPTOR.services_by_name[service].methods_by_name[name]
+        request, response = getattr(rpc, signature.input_type.name), getattr(rpc, signature.output_type.name)
+        path = f"/etcdserverpb.{method}"
         try:
-            async with self._channel.request(name, cardinality, bytes, bytes, timeout=DEADLINE_S) as stream:
-                await stream.send_message(request, end=True)
-                reply = await stream.recv_message()
+            async with self._channel.request(path, cardinality, request, response, timeout=DEADLINE_S) as stream:
+                await stream.send_message(request(**fields), end=True)
+                return await stream.recv_message() or response()
         except _FAILURES as error:
             raise self._failure(method, error) from error
-        return Message(reply or b"")
 
     def _failure(self, method: str, error: BaseException) -> EtcdError:
         _take_back_cancellation()
@@ -309,19 +263,14 @@ class Backoff:
 _FAILURES = (GRPCError, StreamTerminatedError, ProtocolError, OSError, TimeoutError)
 
 
-def _put(key: str, value: bytes, lease: int) -> bytes:
-    return wire.encode((1, key), (2, value), (3, lease))
+def _change(event: rpc.Event) -> StoreChange:
+    return StoreChange(event.kv.key.decode(errors="replace"), None if event.type == event.DELETE else event.kv.value)
 
 
-def _change(event: Message) -> StoreChange:
-    entry = event.message(2)
-    return StoreChange(entry.text(1), None if event.number(1) else entry.bytes(5))
-
-
-def _cancelled(answer: Message) -> EtcdError:
-    reason = answer.text(6)
-    if answer.number(5):
-        return CompactedError(f"the store has forgotten what changed before revision {answer.number(5)}")
+def _cancelled(answer: rpc.WatchResponse) -> EtcdError:
+    reason = answer.cancel_reason
+    if answer.compact_revision:
+        return CompactedError(f"the store has forgotten what changed before revision {answer.compact_revision}")
     if "permission denied" in reason:
         return PermissionDeniedError("permission denied")
     return RefusedError(f"the store ended the watch: {reason or 'no reason given'}")

@@ -7,10 +7,8 @@ from ipaddress import IPv4Address
 from pathlib import PurePosixPath
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
-from lab.cilium import keys, wire
+from lab.cilium import keys
 from lab.cilium.connection import RefusedError
 from lab.cilium.endpoints import ClusterIdentity, identity_labels
 from lab.cilium.etcd import KeyValue, Range, StoreChange, prefix_end
@@ -19,23 +17,6 @@ from lab.cilium.remote import ClusterIds, Knowledge
 from lab.cilium.settings import EtcdSettings, SettingsError, read_settings
 from lab.cilium.state import Backend, NodeSource
 from tests.unit.lab.cilium.agent_world import WEST, node
-
-
-@given(st.integers(min_value=-(2**63), max_value=2**63 - 1), st.binary(), st.text())
-def test_messages_come_back_as_they_were_written(number, data, text):
-    message = wire.Message(wire.encode((1, number), (2, data), (16, text)))
-    assert (message.number(1), message.bytes(2), message.text(16)) == (number, data, text)
-
-
-def test_fields_of_kinds_that_are_not_used_are_passed_over():
-    data = bytes([0x09, *range(8), 0x15, *range(4)]) + wire.encode((3, 7))
-    assert wire.Message(data).number(3) == 7
-
-
-@pytest.mark.parametrize("data", [b"\x08", b"\x12\x05ab", b"\x0b"])
-def test_what_is_no_message_is_an_error(data):
-    with pytest.raises(wire.WireError):
-        wire.Message(data)
 
 
 def test_a_prefix_ends_where_its_last_letter_does():
