@@ -161,8 +161,8 @@ class _Tunnel(threading.Thread):
             self._welcome(key.data, self._doors[key.data])
         elif isinstance(key.data, int):
             self._from_client(key.data)
-        elif key.data is self._stream:
-            self._from_relay(key.data)
+        elif self._stream and key.data is self._stream:
+            self._from_relay(self._stream)
 
     def _welcome(self, place: Place, door: socket.socket) -> None:
         near, _ = door.accept()

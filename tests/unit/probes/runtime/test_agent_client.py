@@ -30,6 +30,8 @@ from probes.runtime.errors import AgentCrashed
 WITHIN = timedelta(seconds=5)
 POD = "/api/v1/namespaces/meshproof/pods/alpha"
 V4_ONLY = ("v4.channel.k8s.io",)
+PLAN = {"deadline": 5.0, "control": None, "operations": [{"op": "kernel"}]}
+PLAN_SIZE = len(framed(json.dumps(PLAN).encode()))
 RESULT = {"operations": [{"ok": 1}], "control_failure": ""}
 
 
@@ -91,13 +93,13 @@ def test_the_program_and_the_plan_arrive_over_standard_input(api, cluster):
     received = []
 
     async def behave(socket):
-        received.append(await api.read_stdin(socket, len(agent_program()) + 10))
+        received.append(await api.read_stdin(socket, len(agent_program()) + PLAN_SIZE))
         await api.finish(0, framed_result())(socket)
 
     api.behave = behave
     agent(cluster)
     plan = json.loads(received[0][len(agent_program()) :].partition(b"\n")[2])
-    assert plan == {"deadline": 5.0, "control": None, "operations": [{"op": "kernel"}]}
+    assert plan == PLAN
     assert sum(map(len, api.execs[0][1])) < 1000, "the program must not travel in the address"
 
 
@@ -302,10 +304,10 @@ def staying(api, heard, codes=(0, 0, 0)):
     """A command that stays: it takes the program once, then plan after plan, and says how each ended."""
 
     async def behave(socket):
-        expected = len(agent_program()) + 1
+        expected = len(agent_program()) + PLAN_SIZE
         for code in codes:
             heard.append(await api.read_stdin(socket, expected))
-            expected = 1
+            expected = PLAN_SIZE
             for said in (result_of(code), b"\x1eENDED %d\n" % code):
                 await socket.send_bytes(b"\x01" + said)
         await socket.close()
