@@ -1,6 +1,6 @@
 """Faults of cluster DNS: what servers are told of each other, what they answer, and how pods look names up.
 
-`dns_faults` makes those of a lab that it is told. Where service ranges are routed, other clusters are asked at the
+`faults` makes those of a lab that it is told. Where service ranges are routed, other clusters are asked at the
 ClusterIP of their DNS; elsewhere at a port of each node.
 """
 
@@ -15,9 +15,10 @@ from analysis.facts import POSTGRESQL, SecurityRule
 from lab.agents_config import host_tree
 from lab.cloud import ANYBODY, UDP
 from lab.dns import server
-from lab.faults.cloud import group_changed, group_says, with_rule
 from lab.faults.model import Confirm, Control, Create, Fault, FaultError, Filter, Patch
-from lab.faults.steps import object_says, place, table_is_loaded
+from lab.faults.steps.cloud import group_changed, group_says, with_rule
+from lab.faults.steps.node import place, table_is_loaded
+from lab.faults.steps.objects import object_says
 from lab.kube.objects import is_ready
 from lab.topology import DATABASE_REPLICAS, LabNode, LabRegion, LabTopology
 
@@ -157,7 +158,7 @@ def refused_by(node: LabNode) -> Confirm:
 # --- the catalogue ------------------------------------------------------------------------------------------------
 
 
-def dns_faults(lab: LabTopology) -> tuple[Fault, ...]:
+def faults(lab: LabTopology) -> tuple[Fault, ...]:
     """What can go wrong with the DNS of this lab."""
     first, second, third = lab.regions[:3]
     return (

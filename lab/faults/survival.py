@@ -8,17 +8,25 @@ from datetime import timedelta
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni
 from analysis.formation.members import database_of
-from lab.database.health import members, pod_place, primary_region, rows_of, run_sql
-from lab.faults.database import database_fault, replicated, stateful_set_path
-from lab.faults.database_steps import ClientsKeptAtHome, EndsWithOthers, StandbysTagged, Statements
 from lab.faults.model import Control, Fault, Patch
-from lab.faults.steps import WATCHDOG_NAME, DropsUnlessServed, command_succeeds, object_says, place, table_is_loaded
+from lab.faults.steps.database import (
+    ClientsKeptAtHome,
+    EndsWithOthers,
+    StandbysTagged,
+    Statements,
+    database_fault,
+    replicated,
+    stateful_set_path,
+)
+from lab.faults.steps.database_client import members, pod_place, primary_region, rows_of, run_sql
+from lab.faults.steps.node import WATCHDOG_NAME, DropsUnlessServed, command_succeeds, place, table_is_loaded
+from lab.faults.steps.objects import object_says
 from lab.topology import API_SERVER_PORT, LabNode, LabRegion, LabTopology
 
 BGP_PORT = 179
 
 
-def survival_faults(lab: LabTopology) -> tuple[Fault, ...]:
+def faults(lab: LabTopology) -> tuple[Fault, ...]:
     """All of them. Each is tried against the outages that its requirement speaks of, and against no other check."""
     first, second, *_ = lab.regions
     return (

@@ -10,23 +10,23 @@ from analysis.core.layer import Layer
 from analysis.core.plan import DatabasePlan
 from analysis.formation.members import database_of
 from analysis.tls.certificates import planned_names
-from lab.database.health import pod_place, primary_region, rows_of, run_sql
-from lab.faults.database import database_fault
-from lab.faults.database_steps import (
+from lab.faults.model import Confirm, Control, Delete, Fault
+from lab.faults.steps.database import (
     RELOAD,
     Issued,
     MemberFile,
     PlainConsole,
     Statements,
     access_rules,
+    database_fault,
     ends_well,
     foreign_authority,
     has_rule,
     in_container,
     issue,
 )
-from lab.faults.model import Confirm, Control, Delete, Fault
-from lab.faults.steps import SecretChanged, object_is_gone, secret_values
+from lab.faults.steps.database_client import pod_place, primary_region, rows_of, run_sql
+from lab.faults.steps.objects import SecretChanged, object_is_gone, secret_values
 from lab.topology import LabRegion, LabTopology
 
 Values = Mapping[str, bytes]
@@ -50,7 +50,7 @@ WITHOUT_LOGINS = frozenset(
 """What cannot be asked where root cannot log in in one region."""
 
 
-def tls_faults(lab: LabTopology) -> tuple[Fault, ...]:
+def faults(lab: LabTopology) -> tuple[Fault, ...]:
     """All of them."""
     first, second, *_ = lab.regions
     plan = database_of(lab.plan)

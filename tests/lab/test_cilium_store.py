@@ -29,8 +29,8 @@ from lab.cilium.remote import Access, ClusterIds, RemoteCluster
 from lab.cilium.settings import EtcdSettings
 from lab.cilium.state import NodeSource
 from lab.control import wait_for
-from lab.faults.cilium.steps import COPY_PORT, BackendsKept, RoleMayWrite, StoreCopied, ask_store
 from lab.faults.model import Finished
+from lab.faults.steps.cilium.components import COPY_PORT, BackendsKept, RoleMayWrite, StoreCopied, ask_store
 from lab.host import LabUnavailableError, etcd_program
 from tests.unit.lab.cilium.agent_world import EAST, WEST, node
 

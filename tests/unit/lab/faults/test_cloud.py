@@ -5,8 +5,9 @@ from ipaddress import IPv4Network
 import pytest
 
 from analysis.facts import SecurityRule
-from lab.faults import cloud
 from lab.faults.model import Finished
+from lab.faults.steps import cloud
+from lab.faults.underlay.cloud import faults
 from lab.topology import aws_calico, azure_cilium
 
 LISTED = """\
@@ -71,7 +72,7 @@ def test_what_was_edited_is_put_back_as_it_was():
 
 
 def test_each_cloud_has_faults_of_its_own():
-    aws, azure = ({fault.name for fault in cloud.cloud_faults(lab("drawn"))} for lab in (aws_calico, azure_cilium))
+    aws, azure = ({fault.name for fault in faults(lab("drawn"))} for lab in (aws_calico, azure_cilium))
 
     assert aws - azure == {"bare-packets-under-address-check"}
     assert "peering-forbids-forwarded-traffic" in azure - aws

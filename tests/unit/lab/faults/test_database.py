@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from lab.faults.database_steps import StandbyFiltered
 from lab.faults.model import FaultError, Finished
+from lab.faults.steps.database import StandbyFiltered
 from lab.topology import azure_cilium
 
 PLAN = azure_cilium("faults").plan

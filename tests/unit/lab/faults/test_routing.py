@@ -2,9 +2,9 @@
 
 import pytest
 
-from lab.faults.calico.bird import BirdConfig, will_refuse
-from lab.faults.calico.place import EAST, OHIO
 from lab.faults.model import Finished
+from lab.faults.steps.calico.bird import BirdConfig, will_refuse
+from lab.faults.steps.calico.topology import EAST, OHIO
 
 NODE, BLOCK = EAST.nodes[-1], OHIO.nodes[1].block
 BEFORE = "filter in {\n  accept;\n}\n"

@@ -1,0 +1,1 @@
+"""Addressing faults (NET-ADDR)."""

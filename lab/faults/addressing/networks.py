@@ -1,0 +1,209 @@
+"""Addressing faults on any CNI (NET-ADDR): VPC and subnet CIDRs, ClusterIPs, node addresses and names."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from analysis.core.layer import Layer
+from analysis.core.plan import Cni
+from lab.cloud import SUBNET_BRIDGE
+from lab.faults.expectations import MESH_PATHS
+from lab.faults.model import Command, Create, Fault, Patch
+from lab.faults.steps.objects import SERVICES, object_is_there, object_says
+from lab.topology import LabNode, LabRegion, LabTopology
+
+UNSEEN = MESH_PATHS | {
+    "NET-UNDR-007",
+    "NET-MTU-006",
+    "NET-MTU-007",
+    "NET-MTU-005",
+    "NET-MTU-008",
+    "NET-MTU-009",
+    "NET-MTU-011",
+    "NET-UNDR-010",
+    "NET-UNDR-014",
+    "NET-POD-006",
+    "NET-POD-009",
+    "NET-ROUTE-002",
+    "NET-ROUTE-004",
+    "NET-ROUTE-008",
+    "NET-ROUTE-009",
+    "NET-ROUTE-010",
+    "NET-ROUTE-011",
+    "NET-ROUTE-012",
+    "NET-ROUTE-014",
+    "NET-ROUTE-015",
+    "NET-ROUTE-016",
+    "NET-ROUTE-018",
+    "NET-ROUTE-019",
+    "NET-ROUTE-020",
+    "MESH-CP-001",
+    "MESH-CP-002",
+    "MESH-CP-012",
+    "MESH-CP-014",
+    "MESH-CP-015",
+    "MESH-CP-016",
+    "MESH-CP-017",
+}
+"""What cannot be told of a node on which no probe and no agent runs."""
+
+_NOBODY_THERE = UNSEEN | {
+    "NET-ROUTE-005",
+    "NET-ROUTE-006",
+    "NET-UNDR-006",
+    "NET-UNDR-011",
+    "NET-UNDR-017",
+    "NET-UNDR-018",
+    "NET-UNDR-019",
+    "NET-UNDR-020",
+}
+"""What cannot be seen, or gets no answer, where the API lists a node that does not exist."""
+
+_STRAY_SUBNET = "10.99.1.1/24"
+_STRAY_NODE = "10.99.1.12"
+
+
+def faults(lab: LabTopology) -> tuple[Fault, ...]:
+    """The faults of this module for that lab."""
+    first, second, third = lab.regions[:3]
+    if lab.cni is Cni.CALICO_BGP:
+        overlapped, node, follows = first, first.nodes[2], {"NET-ROUTE-005", "NET-ROUTE-011", "MESH-CP-016"}
+    else:
+        overlapped, node, follows = third, first.nodes[1], {"NET-ROUTE-007", "NET-ROUTE-019", "MESH-CP-012"}
+    return (
+        networks_overlap(second, overlapped),
+        subnet_outside_its_network(third),
+        service_address_outside_range(first),
+        node_address_outside_subnet(node, frozenset({"NET-ROUTE-009", "NET-POD-005", "NET-POD-009", *follows})),
+        node_name_used_twice(second, first.nodes[1]),
+        node_too_many(third),
+    )
+
+
+def stray_node(name: str, address: object) -> dict[str, Any]:
+    """A node that has registered and is not Ready."""
+    return {
+        "apiVersion": "v1",
+        "kind": "Node",
+        "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}},
+        "status": {
+            "addresses": [{"type": "InternalIP", "address": str(address)}],
+            "conditions": [{"type": "Ready", "status": "False", "reason": "KubeletNotReady"}],
+        },
+    }
+
+
+def networks_overlap(region: LabRegion, other: LabRegion) -> Fault:
+    """The region's network was made twice as large, and so took in the other's, its neighbour."""
+    router, planned = f"{region.name}/vpc", region.plan.network
+    assert planned is not None, "a lab's regions have networks"
+    wide = planned.supernet()
+    return Fault(
+        name="networks-overlap",
+        summary=f"the network of {region.name} was made so large that it covers that of {other.name}",
+        layer=Layer.ADDRESSING,
+        requirement="NET-ADDR-001",
+        steps=(
+            Command(
+                router,
+                ("sh", "-c", f"ip route add blackhole {wide} && ip route del blackhole {planned}"),
+                ("sh", "-c", f"ip route add blackhole {planned} && ip route del blackhole {wide}"),
+            ),
+        ),
+        confirm=lambda control: str(wide) in control.run(router, ["ip", "route"]).out,
+        follows=frozenset({"NET-ADDR-002"}),
+    )
+
+
+def subnet_outside_its_network(region: LabRegion) -> Fault:
+    """The region's router serves a further subnet."""
+    router = f"{region.name}/vpc"
+    return Fault(
+        name="subnet-outside-its-network",
+        summary=f"the router of {region.name} serves a subnet that its network does not hold",
+        layer=Layer.ADDRESSING,
+        requirement="NET-ADDR-002",
+        steps=(
+            Command(
+                router,
+                ("ip", "address", "add", _STRAY_SUBNET, "dev", SUBNET_BRIDGE),
+                ("ip", "address", "del", _STRAY_SUBNET, "dev", SUBNET_BRIDGE),
+            ),
+        ),
+        confirm=lambda control: _STRAY_SUBNET in control.run(router, ["ip", "address"]).out,
+    )
+
+
+def service_address_outside_range(region: LabRegion) -> Fault:
+    """A Service with a ClusterIP of no service range."""
+    return Fault(
+        name="service-address-outside-range",
+        summary=f"a Service of {region.name} has a ClusterIP of no service range",
+        layer=Layer.ADDRESSING,
+        requirement="NET-ADDR-007",
+        steps=(
+            Create(
+                region.name,
+                SERVICES,
+                {
+                    "apiVersion": "v1",
+                    "kind": "Service",
+                    "metadata": {"name": "stray"},
+                    "spec": {"clusterIP": "10.96.0.50", "ports": [{"port": 80}]},
+                },
+            ),
+        ),
+        confirm=object_is_there(region.name, f"{SERVICES}/stray"),
+    )
+
+
+def node_address_outside_subnet(node: LabNode, follows: frozenset[str]) -> Fault:
+    """A node that reports an InternalIP of no region."""
+    addresses = [{"type": "InternalIP", "address": _STRAY_NODE}, {"type": "Hostname", "address": "127.0.0.1"}]
+    return Fault(
+        name="node-address-outside-subnet",
+        summary=f"{node.name} reports an InternalIP of no region",
+        layer=Layer.ADDRESSING,
+        requirement="NET-ADDR-008",
+        steps=(Patch(node.region, f"/api/v1/nodes/{node.name}/status", {"status": {"addresses": addresses}}),),
+        confirm=object_says(node.region, f"/api/v1/nodes/{node.name}", ("status", "addresses"), addresses),
+        # Doors are knocked at, and packets awaited, where the node no longer is.
+        follows=follows
+        | {
+            "NET-UNDR-006",
+            "NET-UNDR-010",
+            "NET-UNDR-011",
+            "NET-UNDR-018",
+            "NET-MTU-004",
+            "NET-MTU-009",
+            "NET-DNS-005",
+            "NET-DNS-017",
+        },
+    )
+
+
+def node_name_used_twice(region: LabRegion, node: LabNode) -> Fault:
+    """The region has a node with the name of another region's."""
+    return Fault(
+        name="node-name-used-twice",
+        summary=f"{region.name} has a node called {node.name} too",
+        layer=Layer.ADDRESSING,
+        requirement="NET-ADDR-012",
+        steps=(Create(region.name, "/api/v1/nodes", stray_node(node.name, region.plan.node_cidr[99])),),
+        confirm=object_is_there(region.name, f"/api/v1/nodes/{node.name}"),
+        follows=_NOBODY_THERE | {"NET-ADDR-013"},
+    )
+
+
+def node_too_many(region: LabRegion) -> Fault:
+    """A node that nobody planned, and that is not Ready."""
+    name = f"{region.name}-node-9"
+    return Fault(
+        name="node-too-many",
+        summary=f"{region.name} has a node more than planned, and it is not Ready",
+        layer=Layer.ADDRESSING,
+        requirement="NET-ADDR-013",
+        steps=(Create(region.name, "/api/v1/nodes", stray_node(name, region.plan.node_cidr[99])),),
+        confirm=object_is_there(region.name, f"/api/v1/nodes/{name}"),
+        follows=_NOBODY_THERE,
+    )

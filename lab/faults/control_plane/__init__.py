@@ -1,0 +1,1 @@
+"""Mesh control plane faults (MESH-CP)."""

@@ -1,0 +1,1 @@
+"""MTU and encapsulation faults (NET-MTU)."""

@@ -1,0 +1,1 @@
+"""Network policy faults (NET-POL)."""

@@ -1,0 +1,1 @@
+"""Pod reachability faults (NET-POD)."""

@@ -1,0 +1,1 @@
+"""Routing faults (NET-ROUTE)."""

@@ -1,0 +1,1 @@
+"""Reversible changes that faults are composed of, and conditions that confirm their effect."""

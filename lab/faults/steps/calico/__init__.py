@@ -1,0 +1,1 @@
+"""Steps and conditions for the `aws-calico` profile."""

@@ -1,0 +1,1 @@
+"""Underlay faults (NET-UNDR)."""

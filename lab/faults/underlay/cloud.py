@@ -1,0 +1,319 @@
+"""Faults of the cloud: networks, route tables, peerings, gateways and security groups of the lab's VPC routers.
+
+`faults` makes those of a lab that it is told; what a lab's cloud does not have, it does not break.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from ipaddress import IPv4Network
+from typing import Any
+
+from analysis.core.layer import Layer
+from analysis.facts import SecurityRule
+from lab.cloud import ANYBODY, FORWARDED, SUBNET_BRIDGE, TCP, TRAFFIC, UDP
+from lab.faults.expectations import DENIALS, OVERLAY_SEVERED, SEVERED
+from lab.faults.model import Command, Confirm, Control, Fault, Patch
+from lab.faults.steps.cloud import (
+    LinkShut,
+    RouteChanged,
+    RulesChanged,
+    _is,
+    from_sources,
+    group_changed,
+    group_says,
+    listed,
+    router,
+    with_rule,
+    without_rule,
+)
+from lab.faults.steps.node import kernel_routes
+from lab.faults.steps.objects import object_says
+from lab.topology import AZURE, CILIUM_PORT, INTERNET, LabRegion, LabTopology
+
+CALICO = "/apis/crd.projectcalico.org/v1"
+
+
+NEIGHBOURS_SEVERED = DENIALS | frozenset(
+    {
+        "NET-POL-008",
+        "NET-POL-009",
+        "NET-POL-012",
+        "NET-ROUTE-013",
+        "NET-POD-006",
+        "NET-POD-008",
+        "NET-MTU-006",
+        "NET-DNS-005",
+        "NET-DNS-006",
+        "NET-DNS-007",
+        "NET-DNS-008",
+        "NET-DNS-010",
+        "NET-DNS-011",
+        "NET-DNS-012",
+        "NET-DNS-013",
+        "NET-DNS-014",
+        "NET-DNS-015",
+        "NET-DNS-016",
+        "NET-DNS-018",
+    }
+)
+"""What is lost when pods of one cluster do not reach each other, its DNS servers among them."""
+
+CUT_OFF = frozenset(
+    {"NET-POD-009", "NET-UNDR-012", "NET-UNDR-014", "NET-MTU-009", "NET-DNS-012", "NET-DNS-015", "NET-DNS-017"}
+)
+"""What is lost with the way to the internet; whether a port is closed to it cannot be told then."""
+
+SECOND_NETWORK = IPv4Network("10.77.0.0/16")
+_FORGOTTEN = IPv4Network("10.78.0.0/16")
+_ETCD = 2379
+
+
+def faults(lab: LabTopology) -> tuple[Fault, ...]:
+    """What can go wrong with the cloud that this lab plays."""
+    first, second, third = lab.regions[:3]
+    return (
+        _second_network(third),
+        _no_default_route(third),
+        _gateway_detached(second),
+        _peering_not_accepted(first, second),
+        _wrong_peering(first, second, third),
+        _dead_end(second),
+        *_rules_of_the_cloud(lab, first, second, third),
+        _store_open_to_the_world(lab, third),
+        _ssh_open_to_the_world(lab, second),
+        _tunnel_not_let_in(lab, second, third),
+    )
+
+
+# --- networks, routes, gateways -----------------------------------------------------------------------------------
+
+
+def _second_network(region: LabRegion) -> Fault:
+    subnet = f"{SECOND_NETWORK[257]}/24"
+    return Fault(
+        name="second-network",
+        summary=f"somebody has made a second network in {region.name}",
+        layer=Layer.UNDERLAY,
+        requirement="NET-UNDR-001",
+        steps=(
+            Command(
+                router(region),
+                ("ip", "address", "add", subnet, "dev", SUBNET_BRIDGE),
+                ("ip", "address", "del", subnet, "dev", SUBNET_BRIDGE),
+            ),
+            _blackhole(region, SECOND_NETWORK),
+        ),
+        confirm=_leads(region, SECOND_NETWORK, lambda route: route.get("type") == "blackhole"),
+    )
+
+
+def _no_default_route(region: LabRegion) -> Fault:
+    return Fault(
+        name="no-default-route",
+        summary=f"the route table of {region.name} has lost its default route",
+        layer=Layer.UNDERLAY,
+        requirement="NET-UNDR-002",
+        steps=(RouteChanged(region, "default", None),),
+        confirm=lambda control: not kernel_routes(control, router(region), "default"),
+        follows=CUT_OFF,
+    )
+
+
+def _gateway_detached(region: LabRegion) -> Fault:
+    return Fault(
+        name="internet-gateway-detached",
+        summary=f"the internet gateway of {region.name} is not attached to its network any more",
+        layer=Layer.UNDERLAY,
+        requirement="NET-UNDR-002",
+        steps=(LinkShut(region, INTERNET),),
+        confirm=_link_is_shut(region, INTERNET),
+        follows=CUT_OFF,
+    )
+
+
+def _peering_not_accepted(region: LabRegion, other: LabRegion) -> Fault:
+    return Fault(
+        name="peering-not-accepted",
+        summary=f"{region.name} has not accepted the peering with {other.name}, and has no routes by it",
+        layer=Layer.UNDERLAY,
+        requirement="NET-UNDR-003",
+        steps=(LinkShut(region, other.name),),
+        confirm=_link_is_shut(region, other.name),
+        follows=SEVERED | {"NET-UNDR-004"},
+    )
+
+
+def _wrong_peering(region: LabRegion, target: LabRegion, other: LabRegion) -> Fault:
+    return Fault(
+        name="wrong-peering-in-route-table",
+        summary=f"the route table of {region.name} sends what is for {target.name} to {other.name}",
+        layer=Layer.UNDERLAY,
+        requirement="NET-UNDR-004",
+        steps=(RouteChanged(region, str(target.plan.network), other),),
+        confirm=_leads(region, target.plan.network, lambda route: route.get("dev") == other.name),
+        follows=SEVERED,
+    )
+
+
+def _dead_end(region: LabRegion) -> Fault:
+    return Fault(
+        name="dead-end-in-route-table",
+        summary=f"the route table of {region.name} still has a route to a peering that was deleted",
+        layer=Layer.UNDERLAY,
+        requirement="NET-UNDR-004",
+        steps=(_blackhole(region, _FORGOTTEN),),
+        confirm=_leads(region, _FORGOTTEN, lambda route: route.get("type") == "blackhole"),
+    )
+
+
+def _blackhole(region: LabRegion, network: IPv4Network) -> Command:
+    route = ("blackhole", str(network))
+    return Command(router(region), ("ip", "route", "add", *route), ("ip", "route", "del", *route))
+
+
+def _leads(region: LabRegion, network: IPv4Network | None, where: Callable[[dict[str, Any]], bool]) -> Confirm:
+    """The first route of the route table to that network leads there."""
+
+    def confirm(control: Control) -> bool:
+        routes = kernel_routes(control, router(region), str(network))
+        return bool(routes) and where(routes[0])
+
+    return confirm
+
+
+def _link_is_shut(region: LabRegion, device: str) -> Confirm:
+    shown = ["ip", "-br", "link", "show", device, "up"]
+    return lambda control: not control.run(router(region), shown).out.strip()
+
+
+# --- what only one cloud has --------------------------------------------------------------------------------------
+
+
+def _rules_of_the_cloud(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRegion) -> Iterator[Fault]:
+    if lab.cloud == AZURE:
+        yield _peering_forbids(first, second, FORWARDED, frozenset())
+        yield _peering_forbids(third, first, TRAFFIC, SEVERED)
+        yield _one_rule_more(lab, first)
+        yield _one_rule_less(lab, third)
+    else:
+        yield _bare_in_the_subnet(first)
+
+
+def _peering_forbids(region: LabRegion, other: LabRegion, switch: str, follows: frozenset[str]) -> Fault:
+    words = {FORWARDED: "traffic that was only forwarded", TRAFFIC: "traffic"}[switch]
+    device = f'iifname "{other.name}"'
+    return Fault(
+        name=f"peering-forbids-{'forwarded-' if switch == FORWARDED else ''}traffic",
+        summary=f"the peering of {region.name} with {other.name} does not let in {words} from there",
+        layer=Layer.UNDERLAY,
+        requirement="NET-UNDR-005",
+        steps=(
+            RulesChanged(
+                region,
+                "ip",
+                "peerings",
+                lambda text: "".join(
+                    line for line in text.splitlines(keepends=True) if device not in line or not _is(line, switch)
+                ),
+            ),
+        ),
+        confirm=lambda control: (
+            not any(
+                device in line and _is(line, switch) for line in listed(control, region, "ip", "peerings").splitlines()
+            )
+        ),
+        follows=follows,
+    )
+
+
+def _bare_in_the_subnet(region: LabRegion) -> Fault:
+    pool = f"{CALICO}/ippools/default-ipv4-ippool"
+    return Fault(
+        name="bare-packets-under-address-check",
+        summary=f"pods of {region.name} send each other bare packets, and the cloud checks addresses of instances",
+        layer=Layer.UNDERLAY,
+        requirement="NET-UNDR-016",
+        steps=(Patch(region.name, pool, {"spec": {"vxlanMode": "CrossSubnet"}}),),
+        confirm=object_says(region.name, pool, ("spec", "vxlanMode"), "CrossSubnet"),
+        follows=NEIGHBOURS_SEVERED | {"NET-MTU-005"},
+    )
+
+
+def _one_rule_more(lab: LabTopology, region: LabRegion) -> Fault:
+    rule = SecurityRule("NsgRuleDebug", True, TCP, lab.plan.underlay.operators, ports=(8080, 8080), priority=350)
+    return Fault(
+        name="rule-that-nobody-planned",
+        summary=f"the network security group of {region.name} has one more rule, left from a search for an error",
+        layer=Layer.UNDERLAY,
+        requirement="NET-UNDR-013",
+        steps=(group_changed(lab, region, with_rule(rule)),),
+        confirm=group_says(lab, region, rule.name),
+    )
+
+
+def _one_rule_less(lab: LabTopology, region: LabRegion) -> Fault:
+    return Fault(
+        name="planned-rule-missing",
+        summary=f"the network security group of {region.name} does not open the Kubernetes API to the operator",
+        layer=Layer.UNDERLAY,
+        requirement="NET-UNDR-013",
+        steps=(group_changed(lab, region, without_rule("NsgRulek8sAPI")),),
+        confirm=group_says(lab, region, "NsgRulek8sAPI", says=False),
+        follows=frozenset({"NET-UNDR-012"}),
+    )
+
+
+# --- security groups ----------------------------------------------------------------------------------------------
+
+
+def _store_open_to_the_world(lab: LabTopology, region: LabRegion) -> Fault:
+    rule = SecurityRule("etcd-debug", True, TCP, (ANYBODY,), ports=(_ETCD, _ETCD), priority=_priority(lab, 360))
+    return Fault(
+        name="etcd-open-to-the-world",
+        summary=f"the security group of {region.name} opens etcd to everybody",
+        layer=Layer.UNDERLAY,
+        requirement="NET-UNDR-014",
+        steps=(group_changed(lab, region, with_rule(rule)),),
+        confirm=group_says(lab, region, rule.name),
+        follows=frozenset({"NET-UNDR-013"}),
+    )
+
+
+def _ssh_open_to_the_world(lab: LabTopology, region: LabRegion) -> Fault:
+    name = "NsgRuleSSH" if lab.cloud == AZURE else "ssh"
+    return Fault(
+        name="ssh-open-to-the-world",
+        summary=f"the security group of {region.name} opens SSH to everybody",
+        layer=Layer.UNDERLAY,
+        requirement="NET-UNDR-015",
+        steps=(group_changed(lab, region, from_sources(name, "")),),
+        confirm=group_says(lab, region, rf'\ttcp dport 22 .*comment "(\d+ )?{name}"'),
+        follows=frozenset({"NET-UNDR-013"}),
+    )
+
+
+def _tunnel_not_let_in(lab: LabTopology, region: LabRegion, source: LabRegion) -> Fault:
+    """For want of a source on AWS, because of one more rule on Azure."""
+    if lab.cloud == AZURE:
+        rule = SecurityRule(
+            "DenyUdp", False, UDP, (source.plan.node_cidr,), ports=(CILIUM_PORT, CILIUM_PORT), priority=400
+        )
+        change, sign = with_rule(rule), group_says(lab, region, rule.name)
+    else:
+        let_in = ", ".join(str(each.plan.node_cidr) for each in lab.regions if each != source)
+        change = from_sources("vxlan", f"{{ {let_in} }}")
+        sign = group_says(lab, region, rf'{source.plan.node_cidr}.*"vxlan"', says=False)
+    return Fault(
+        name="tunnel-not-let-in",
+        summary=f"the security group of {region.name} does not let in the tunnels of {source.name}",
+        layer=Layer.UNDERLAY,
+        requirement="NET-UNDR-010",
+        steps=(group_changed(lab, region, change),),
+        confirm=sign,
+        follows=OVERLAY_SEVERED,
+    )
+
+
+def _priority(lab: LabTopology, number: int) -> int | None:
+    return number if lab.cloud == AZURE else None
