@@ -13,11 +13,11 @@ from pathlib import Path
 
 from analysis.core.fleet import Outpost, Stand
 from analysis.core.suggestions import did_you_mean
-from lab.agents_config import AgentsConfig
-from lab.host import search_path
-from lab.images import python_interpreter
+from lab.boot.images import python_interpreter
 from lab.kube.reader import AdminReader, UnreadableError
-from lab.namespace_exec import command_at
+from lab.runtime.agents_config import AgentsConfig
+from lab.runtime.host import search_path
+from lab.runtime.namespace_exec import command_at
 from lab.state import Lab
 from lab.topology import INTERNET, OPERATOR, STRANGER, LabRegion, LabTopology, topology_from_spec
 from provision.errors import ProvisionError

@@ -22,11 +22,16 @@ from typing import TYPE_CHECKING, Any
 
 from analysis.core.plan import Cni
 from analysis.facts import COCKROACHDB, POSTGRESQL
-from lab import cgroups, seed
-from lab.agents_config import AgentsConfig, ClusterAccess
-from lab.container import STAY, ContainerConfig
+from lab.boot import seed
+from lab.boot.container import STAY, ContainerConfig
+from lab.cluster.profiles import profile_of
 from lab.database import certificates as database_certificates
-from lab.host import (
+from lab.kube.pki import ClusterPki, KubeContext, create_cluster_pki, write_kubeconfig
+from lab.kube.real.assets import KubeAssets
+from lab.kubeadm.settings import Settings, Until
+from lab.runtime import cgroups
+from lab.runtime.agents_config import AgentsConfig, ClusterAccess
+from lab.runtime.host import (
     USER_NAMESPACE_OPTION,
     cockroach_program,
     coredns_program,
@@ -36,13 +41,9 @@ from lab.host import (
     isolation,
     search_path,
 )
-from lab.kube.identities import ADMIN, VERIFIER, Identity
-from lab.kube.pki import ClusterPki, KubeContext, create_cluster_pki, write_kubeconfig
-from lab.kube.real.assets import KubeAssets
-from lab.kubeadm.settings import Settings, Until
-from lab.paths import INSIDE, LabFolder
-from lab.profiles import profile_of
-from lab.stages import Stage, milestones
+from lab.runtime.identities import ADMIN, VERIFIER, Identity
+from lab.runtime.paths import INSIDE, LabFolder
+from lab.runtime.stages import Stage, milestones
 from lab.state import Lab, LabState, write_state
 from lab.topology import API_SERVER_PORT, LabRegion, LabTopology
 from provision.errors import ProvisionError
@@ -130,7 +131,7 @@ def launch(
         _write_kubeconfig(folder.admin_kubeconfig, pki, listeners, ADMIN)
         _write_kubeconfig(folder.verifier_kubeconfig, pki, listeners, VERIFIER)
         progress.stage("networks")
-        module = "lab.kubeadm.container" if settings else "lab.container"
+        module = "lab.kubeadm.container" if settings else "lab.boot.container"
         process = _start_container(module, options, folder, listeners, requested, held)
         api = {listener.region.name: listener.url for listener in listeners}
     finally:

@@ -18,10 +18,10 @@ from typing import ClassVar
 from analysis.core.fleet import Fleet, OutageMode
 from analysis.facts.outage import PodEnd
 from analysis.formation.members import database_of
-from lab import netns
 from lab.entry import Entry, environment, python_module
 from lab.kubeadm.power import power_off, power_on
-from lab.paths import INSIDE, LabFolder
+from lab.runtime import netns
+from lab.runtime.paths import INSIDE, LabFolder
 from lab.state import Lab, read_lab
 from lab.topology import API_SERVER_PORT, INTERNET, OPERATOR, LabRegion
 from provision.errors import ProvisionError
@@ -38,7 +38,7 @@ TIMER = "outage-timer"
 SCRIPT_WITHIN = timedelta(seconds=30)
 
 _TIMER_FILE = INSIDE / TIMER
-_SIGNALLING = "lab.signals"
+_SIGNALLING = "lab.runtime.signals"
 _NO_TABLE = f"nft delete table {TABLE} 2> /dev/null || ! nft list table {TABLE} 2> /dev/null"
 _BEFORE_ALL_OTHERS = -300
 

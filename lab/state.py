@@ -16,9 +16,9 @@ from pathlib import Path
 from filelock import FileLock
 
 from analysis.core.suggestions import did_you_mean
-from lab import cgroups
-from lab.paths import LabFolder
-from lab.stages import Stage, milestones
+from lab.runtime import cgroups
+from lab.runtime.paths import LabFolder
+from lab.runtime.stages import Stage, milestones
 from provision.errors import ProvisionError
 from provision.files import labs_root
 from provision.process import Process

@@ -23,7 +23,7 @@ from gathering.cache import FactCache, Family  # noqa: E402
 from kube.cluster import Cluster  # noqa: E402
 from kube.errors import ProbeError  # noqa: E402
 from lab import launcher, state  # noqa: E402
-from lab.stages import Stage  # noqa: E402
+from lab.runtime.stages import Stage  # noqa: E402
 from lab.topology import TOPOLOGIES  # noqa: E402
 from probes.observers import observe  # noqa: E402
 from probes.runtime.agent_client import Operation, column, run_agent  # noqa: E402

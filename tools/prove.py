@@ -41,11 +41,11 @@ sys.path.insert(0, str(ROOT))
 
 from analysis.core.verdict import Outcome  # noqa: E402 - the path must be set first
 from lab import launcher, state  # noqa: E402
-from lab.control import LabControl, wait_for  # noqa: E402
 from lab.faults import CATALOGUES  # noqa: E402
+from lab.faults.control import LabControl, wait_for  # noqa: E402
 from lab.faults.model import Fault, FaultError, Planted  # noqa: E402
 from lab.faults.steps.database_client import missing_of_database  # noqa: E402
-from lab.stages import Stage  # noqa: E402
+from lab.runtime.stages import Stage  # noqa: E402
 from lab.topology import TOPOLOGIES  # noqa: E402
 from provision.provider import NoProgress  # noqa: E402
 from tools.calm import left_out  # noqa: E402

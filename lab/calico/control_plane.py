@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Any
 
 from lab.calico.rbac import READ, granted, rule
+from lab.cluster.manifests import TOLERATE_ALL, Workload, deployment, host_path
 from lab.kube.objects import KubeObject, Resource
-from lab.manifests import TOLERATE_ALL, Workload, deployment, host_path
 from lab.topology import LabRegion
 
 NAMESPACE = "calico-system"

@@ -11,8 +11,6 @@ import logging
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from lab import kernel
-from lab.agents_config import host_tree
 from lab.calico import bird, birdconfig, felix
 from lab.calico.authentication import BGP_SECRET, BGP_SECRET_NAMESPACE, kernel_signs_segments
 from lab.calico.control_plane import FELIX_HEALTH_PORT, LOOPBACK
@@ -42,6 +40,8 @@ from lab.calico.resources import (
     read_pool,
 )
 from lab.kube.client import NODES, SECRETS, ApiClient, Reflector, synced
+from lab.runtime import kernel
+from lab.runtime.agents_config import host_tree
 from lab.topology import LabNode, LabTopology
 from provision.files import write_secret
 from provision.lab_options import Timers

@@ -16,9 +16,9 @@ from typing import Any
 from lab.calico.authentication import BGP_PASSWORD_KEY, BGP_SECRET, BGP_SECRET_NAMESPACE
 from lab.calico.control_plane import FEDERATION_ACCOUNT, FEDERATION_NAMESPACE, NAMESPACE, remote_cluster_name
 from lab.calico.resources import GROUP
-from lab.kube.identities import TIGERA_FEDERATION
 from lab.kube.objects import KubeObject
 from lab.kube.pki import ClusterPki
+from lab.runtime.identities import TIGERA_FEDERATION
 from lab.topology import API_SERVER_PORT, LabTopology
 from provision.lab_options import PolicyPeers
 
@@ -57,7 +57,7 @@ class MeshCredentials:
 
 
 def create(_folder: Path, topology: LabTopology, pki: Mapping[str, ClusterPki]) -> dict[str, list[KubeObject]]:
-    """Draw them anew; the objects that they come to, by region. See `lab.profiles.MeshCredentials`."""
+    """Draw them anew; the objects that they come to, by region. See `lab.cluster.profiles.MeshCredentials`."""
     drawn, federated = MeshCredentials.of(topology, pki), topology.policy_peers is PolicyPeers.FEDERATION
     return {region.name: objects(region.name, drawn, federated=federated) for region in topology.regions}
 

@@ -10,9 +10,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Address, IPv4Network
 
-from lab import kernel
 from lab.calico.birdconfig import TUNNEL_DEVICE
 from lab.calico.resources import CalicoCluster, CalicoNode, FelixConfiguration
+from lab.runtime import kernel
 from lab.topology import UNDERLAY_MTU, VXLAN_PORT
 
 TUNNEL_MTU = UNDERLAY_MTU - 50

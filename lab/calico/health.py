@@ -7,7 +7,7 @@ import contextlib
 import logging
 from collections.abc import Callable
 
-from lab import netns
+from lab.runtime import netns
 
 log = logging.getLogger(__name__)
 

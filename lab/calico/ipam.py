@@ -20,12 +20,13 @@ from lab.calico.resources import (
     BLOCK_AFFINITIES,
     IPAM_BLOCKS,
     IpPool,
+    block_affinity,
     block_name,
+    empty_block,
     read_all,
     read_block_affinity,
     read_pool,
 )
-from lab.calico.seed import block_affinity, empty_block
 from lab.calico.selector import parse_selector
 from lab.kube.client import (
     AlreadyExists,

@@ -10,10 +10,10 @@ from lab.calico.federated_services import FederatedServices
 from lab.calico.operator import Operator
 from lab.calico.policy.engine import PolicyEngine
 from lab.calico.typha import Typha
-from lab.global_services import FarEndpoints
-from lab.kube.identities import CALICO_KUBE_CONTROLLERS, CALICO_NODE, CALICO_TYPHA, TIGERA_OPERATOR
+from lab.cluster.global_services import FarEndpoints
+from lab.cluster.mesh import Clients
 from lab.kube.kubelet.network import PodNetwork
-from lab.mesh import Clients
+from lab.runtime.identities import CALICO_KUBE_CONTROLLERS, CALICO_NODE, CALICO_TYPHA, TIGERA_OPERATOR
 from lab.topology import LabTopology
 from provision.lab_options import PolicyPeers
 
@@ -21,7 +21,7 @@ IDENTITIES = (CALICO_NODE, CALICO_TYPHA, CALICO_KUBE_CONTROLLERS, TIGERA_OPERATO
 
 
 class CalicoMesh:
-    """See `lab.mesh.Mesh`."""
+    """See `lab.cluster.mesh.Mesh`."""
 
     def __init__(self, topology: LabTopology, clients: Clients, fabric_ready: asyncio.Event) -> None:
         self._topology = topology

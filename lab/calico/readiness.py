@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from lab.agents_config import host_tree
 from lab.calico import bird
 from lab.calico.control_plane import TYPHA_LOGS, remote_cluster_name, remote_name
-from lab.readiness import NotReadyError, main_table
+from lab.cluster.readiness import NotReadyError, main_table
+from lab.runtime.agents_config import host_tree
 from lab.topology import LabNode, LabRegion, LabTopology
 from provision.lab_options import PolicyPeers
 

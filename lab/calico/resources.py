@@ -302,3 +302,25 @@ def naming(obj: KubeObject) -> Iterator[None]:
         raise BadObjectError(f"{who}: {error.args[0]} is missing") from error
     except (ValueError, TypeError, AttributeError) as error:
         raise BadObjectError(f"{who}: {error}") from error
+
+
+def block_affinity(node: str, cidr: IPv4Network) -> KubeObject:
+    """The confirmed claim of a node on a block."""
+    spec = {"cidr": str(cidr), "deleted": "false", "node": node, "state": "confirmed", "type": "host"}
+    return cluster_object("BlockAffinity", f"{node}-{block_name(cidr)}", spec)
+
+
+def empty_block(node: str, cidr: IPv4Network) -> KubeObject:
+    """A block of which no address is given out."""
+    spec = {
+        "affinity": f"host:{node}",
+        "allocations": [None] * cidr.num_addresses,
+        "attributes": [],
+        "cidr": str(cidr),
+        "deleted": False,
+        "sequenceNumber": 0,
+        "sequenceNumberForAllocation": {},
+        "strictAffinity": False,
+        "unallocated": list(range(cidr.num_addresses)),
+    }
+    return cluster_object("IPAMBlock", block_name(cidr), spec)

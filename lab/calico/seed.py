@@ -23,11 +23,12 @@ from lab.calico.resources import (
     REFLECTOR_ANNOTATION,
     TUNNEL_ADDRESS_ANNOTATION,
     TUNNEL_MAC_ANNOTATION,
-    block_name,
+    block_affinity,
     cluster_object,
+    empty_block,
 )
+from lab.cluster.manifests import TOLERATE_ALL, Workload, custom_kind, daemon_set, host_path
 from lab.kube.objects import KubeObject
-from lab.manifests import TOLERATE_ALL, Workload, custom_kind, daemon_set, host_path
 from lab.topology import LabNode, LabRegion, LabTopology
 
 CALICO_VERSION = "v3.24.5"
@@ -139,28 +140,6 @@ def workloads(_topology: LabTopology, region: LabRegion) -> list[KubeObject]:
     }
     calico_node = Workload(NAMESPACE, "calico-node", spec, {"k8s-app": "calico-node"})
     return [*daemon_set(region, calico_node), *control_plane.workloads(region, CALICO_VERSION)]
-
-
-def block_affinity(node: str, cidr: IPv4Network) -> KubeObject:
-    """The confirmed claim of a node on a block."""
-    spec = {"cidr": str(cidr), "deleted": "false", "node": node, "state": "confirmed", "type": "host"}
-    return cluster_object("BlockAffinity", f"{node}-{block_name(cidr)}", spec)
-
-
-def empty_block(node: str, cidr: IPv4Network) -> KubeObject:
-    """A block of which no address is given out."""
-    spec = {
-        "affinity": f"host:{node}",
-        "allocations": [None] * cidr.num_addresses,
-        "attributes": [],
-        "cidr": str(cidr),
-        "deleted": False,
-        "sequenceNumber": 0,
-        "sequenceNumberForAllocation": {},
-        "strictAffinity": False,
-        "unallocated": list(range(cidr.num_addresses)),
-    }
-    return cluster_object("IPAMBlock", block_name(cidr), spec)
 
 
 def _first_block(node: LabNode) -> KubeObject:

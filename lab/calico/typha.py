@@ -27,7 +27,6 @@ from typing import Any, TextIO
 
 import yaml
 
-from lab.agents_config import host_tree
 from lab.calico.control_plane import NAMESPACE, TYPHA, TYPHA_HEALTH_PORT, TYPHA_LOGS, remote_name
 from lab.calico.health import serve_health
 from lab.calico.policy.remote import RemotePods
@@ -47,6 +46,7 @@ from lab.kube.client import (
     Resource,
     synced,
 )
+from lab.runtime.agents_config import host_tree
 from lab.topology import LabNode
 
 RETRY_S = 1.0

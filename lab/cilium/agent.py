@@ -31,14 +31,14 @@ import logging
 from collections.abc import Mapping
 from ipaddress import IPv4Address
 
-from lab.agents_config import host_tree
 from lab.cilium.clustermesh_apiserver import ClusterStore
 from lab.cilium.endpoints import IdentityAllocator
 from lab.cilium.lifecycle import CONTAINER, AgentLife, NodeDatapath, Place
 from lab.cilium.mounts import FolderWatch, SettingsMounts
 from lab.cilium.watch import NAMESPACE, ClusterWatch
-from lab.global_services import FarEndpoints
+from lab.cluster.global_services import FarEndpoints
 from lab.kube.client import Change, ChangeKind, KubeObject
+from lab.runtime.agents_config import host_tree
 from lab.topology import LabTopology
 
 log = logging.getLogger(__name__)

@@ -9,9 +9,9 @@ from hashlib import sha256
 from ipaddress import IPv4Address, IPv4Network
 from itertools import chain
 
-from lab import kernel
 from lab.cilium.datapath import ENDPOINT_TABLE, HEADER
 from lab.kube.client import KubeObject, Reflector
+from lab.runtime import kernel
 
 ADDRESS_ANNOTATION = "lab.meshproof/address"
 """A pod that bears it gets this address, whatever its node's pod CIDR: the lab's way to a pod outside the plan."""

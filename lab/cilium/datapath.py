@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
-from lab import kernel
 from lab.cilium.state import TunnelEntry
+from lab.runtime import kernel
 from lab.topology import CILIUM_PORT, CILIUM_VNI, UNDERLAY_MTU, vtep_mac
 
 HOST_DEVICE = "cilium_host"

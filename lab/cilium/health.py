@@ -15,8 +15,8 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from ipaddress import IPv4Address
 
-from lab import netns
 from lab.cilium.state import AddressHealth, HealthReport, NodeEntry, NodeHealth, PathHealth
+from lab.runtime import netns
 
 PORT = 4240
 INTERVAL_S = 60.0

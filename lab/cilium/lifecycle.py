@@ -13,7 +13,6 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path, PurePosixPath
 from typing import Protocol
 
-from lab import kernel, netns
 from lab.cilium import api, cluster_view, keys, settings
 from lab.cilium.connection import BadCertificateError, Target, Tls, UnreachableError
 from lab.cilium.dbg.command import answer
@@ -34,8 +33,9 @@ from lab.cilium.state import (
     minor_version,
 )
 from lab.cilium.watch import CONFIG, NAMESPACE, ClusterWatch
-from lab.global_services import FarEndpoint, FarEndpoints
+from lab.cluster.global_services import FarEndpoint, FarEndpoints
 from lab.kube.client import ApiError, KubeObject
+from lab.runtime import kernel, netns
 from lab.topology import API_SERVER_PORT, LabNode
 
 log = logging.getLogger(__name__)

@@ -10,17 +10,17 @@ from lab.cilium.cni import CiliumPodNetwork
 from lab.cilium.datapath import Datapath
 from lab.cilium.operator import CiliumOperator
 from lab.cilium.watch import ClusterWatch
-from lab.global_services import FarEndpoints
-from lab.kube.identities import CILIUM, CILIUM_OPERATOR
+from lab.cluster.global_services import FarEndpoints
+from lab.cluster.mesh import Clients
 from lab.kube.kubelet.network import PodNetwork
-from lab.mesh import Clients
+from lab.runtime.identities import CILIUM, CILIUM_OPERATOR
 from lab.topology import LabTopology
 
 IDENTITIES = (CILIUM, CILIUM_OPERATOR)
 
 
 class CiliumMesh:
-    """See `lab.mesh.Mesh`."""
+    """See `lab.cluster.mesh.Mesh`."""
 
     def __init__(self, topology: LabTopology, clients: Clients, fabric_ready: asyncio.Event) -> None:
         self._topology = topology

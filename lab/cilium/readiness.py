@@ -7,10 +7,10 @@ import socket
 from typing import Any
 
 from analysis.core.plan import DATABASE
-from lab.agents_config import host_tree
 from lab.cilium.datapath import tunnel_map
-from lab.kernel import KernelError
-from lab.readiness import NotReadyError, main_table
+from lab.cluster.readiness import NotReadyError, main_table
+from lab.runtime.agents_config import host_tree
+from lab.runtime.kernel import KernelError
 from lab.topology import LabNode, LabTopology
 
 _ANSWER_TIMEOUT_S = 0.5

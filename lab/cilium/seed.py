@@ -15,8 +15,8 @@ from lab.cilium.clustermesh_apiserver import ETCD_COMMAND
 from lab.cilium.isolation import isolation_policy
 from lab.cilium.policy.schema import policy_schema
 from lab.cilium.settings import FOLDER
+from lab.cluster.manifests import TOLERATE_ALL, Workload, config_map, custom_kind, daemon_set, deployment, host_path
 from lab.kube.objects import KubeObject
-from lab.manifests import TOLERATE_ALL, Workload, config_map, custom_kind, daemon_set, deployment, host_path
 from lab.topology import LabNode, LabRegion, LabTopology
 
 CILIUM_VERSION = "v1.16.5"

@@ -10,9 +10,9 @@ from pathlib import Path, PurePosixPath
 from typing import Any
 
 from analysis.core.plan import DatabasePlan
-from lab.host import cockroach_program
+from lab.cluster.manifests import TOLERATE_ALL, pod
 from lab.kube.objects import KubeObject
-from lab.manifests import TOLERATE_ALL, pod
+from lab.runtime.host import cockroach_program
 
 IMAGE_NAME = "cockroachdb/cockroach"
 IMAGE = f"{IMAGE_NAME}:lab"

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from analysis.core.plan import DatabasePlan
+from lab.cluster.manifests import TOLERATE_ALL, Workload, stateful_set, volume_claim
 from lab.database.certificates import STORE, STORE_NODE_SECRET
 from lab.database.standin import UID
 from lab.kube.objects import KubeObject
-from lab.manifests import TOLERATE_ALL, Workload, stateful_set, volume_claim
 from lab.topology import LabNode, LabRegion, LabTopology
 
 CLIENT_PORT, PEER_PORT = 2379, 2380

@@ -14,12 +14,12 @@ import yaml
 
 from analysis.core.plan import DatabasePlan
 from analysis.facts import COCKROACHDB
+from lab.cluster.manifests import TOLERATE_ALL, Workload, config_map, stateful_set, volume_claim
 from lab.database import cockroach, dcs, rbac, standin
 from lab.database.certificates import STORE_CLIENT_SECRET
 from lab.database.patroni import configuration
 from lab.database.standin import UID
 from lab.kube.objects import KubeObject
-from lab.manifests import TOLERATE_ALL, Workload, config_map, stateful_set, volume_claim
 from lab.topology import LabNode, LabRegion, LabTopology
 
 DATA_FOLDER = "/cockroach/cockroach-data"

@@ -7,8 +7,8 @@ account is in, and that the budget is of `policy/v1`.
 from __future__ import annotations
 
 from analysis.core.plan import DatabasePlan
+from lab.cluster.manifests import service_account
 from lab.kube.objects import KubeObject
-from lab.manifests import service_account
 
 LABELS = {"app": "cockroachdb"}
 

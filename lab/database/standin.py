@@ -10,8 +10,8 @@ from importlib.util import find_spec
 from pathlib import Path, PurePosixPath
 
 from lab.database.patroni import Folders
-from lab.host import LabUnavailableError, etcd_program, postgresql_programs, version_in_words
-from lab.tls import CURVE
+from lab.runtime.host import LabUnavailableError, etcd_program, postgresql_programs, version_in_words
+from lab.runtime.tls import CURVE
 
 MEMBER_IMAGE_NAME, STORE_IMAGE = "meshproof/postgresql-patroni", "quay.io/coreos/etcd"
 UID = 1000

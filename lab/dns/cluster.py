@@ -14,11 +14,11 @@ from collections.abc import AsyncIterator, Iterable, Iterator
 from ipaddress import IPv4Address
 from pathlib import Path
 
-from lab.agents_config import host_tree
 from lab.dns import server
 from lab.dns.records import zone_file
 from lab.dns.translation import PIECE, CorefileError, Translation, translate
 from lab.kube.client import Reflector, synced
+from lab.runtime.agents_config import host_tree
 
 log = logging.getLogger(__name__)
 

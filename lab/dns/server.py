@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from lab.dns.translation import Translation
-from lab.waiting import until_in_shell
+from lab.runtime.waiting import until_in_shell
 
 FOLDER = "var/run/coredns"
 """In a node's host tree, and in the pods that mount it."""

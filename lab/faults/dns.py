@@ -12,14 +12,14 @@ from typing import Any
 
 from analysis.core.layer import Layer
 from analysis.facts import POSTGRESQL, SecurityRule
-from lab.agents_config import host_tree
-from lab.cloud import ANYBODY, UDP
 from lab.dns import server
 from lab.faults.model import Confirm, Control, Create, Fault, FaultError, Filter, Patch
 from lab.faults.steps.cloud import group_changed, group_says, with_rule
 from lab.faults.steps.node import place, table_is_loaded
 from lab.faults.steps.objects import object_says
 from lab.kube.objects import is_ready
+from lab.network.cloud import ANYBODY, UDP
+from lab.runtime.agents_config import host_tree
 from lab.topology import DATABASE_REPLICAS, LabNode, LabRegion, LabTopology
 
 COREFILE = "/api/v1/namespaces/kube-system/configmaps/coredns"

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from lab.kube.identities import IDENTITIES, Identity
+from lab.runtime.identities import IDENTITIES, Identity
 from provision.files import write_secret
 from provision.pki import LOOPBACK, Authority, KeyPair
 

@@ -8,8 +8,8 @@ import ssl
 from typing import Any
 from urllib.parse import urlsplit
 
-from lab.agents_config import ClusterAccess
-from lab.kube.identities import ADMIN
+from lab.runtime.agents_config import ClusterAccess
+from lab.runtime.identities import ADMIN
 
 _TIMEOUT_S = 5.0
 

@@ -15,13 +15,13 @@ from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 
-from lab import netns
-from lab.agents_config import AgentsConfig
 from lab.kube.client import ApiClient
-from lab.kube.identities import ADMIN
 from lab.kube.real import relay
 from lab.kubeadm import remote_pods
 from lab.kubeadm.network_policy import Enforcer
+from lab.runtime import netns
+from lab.runtime.agents_config import AgentsConfig
+from lab.runtime.identities import ADMIN
 from lab.topology import API_SERVER_PORT, INTERNET, LabRegion
 
 

@@ -7,12 +7,13 @@ import sys
 from datetime import timedelta
 from functools import partial
 
-from lab import netns, readiness
-from lab.container import Container, ContainerConfig, Part, StartError
+from lab.boot.container import Container, ContainerConfig, Part, StartError
+from lab.cluster import readiness
 from lab.kube.reader import UnreadableError
 from lab.kubeadm import nodes, rootfs, routes, workloads
 from lab.kubeadm.settings import Settings, Until
-from lab.stages import Stage
+from lab.runtime import netns
+from lab.runtime.stages import Stage
 from lab.topology import INTERNET, LabNode, LabRegion
 from provision.bootstrap.cluster import bootstrap
 from provision.bootstrap.spec import ClusterSpec

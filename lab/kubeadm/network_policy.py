@@ -14,8 +14,6 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface
 from pathlib import Path
 
-from lab import kernel, netns
-from lab.agents_config import host_tree
 from lab.calico.policy.endpoints import endpoints
 from lab.calico.policy.kubernetes import NETWORK_POLICIES, read_network_policy
 from lab.calico.policy.objects import standing_tiers
@@ -24,6 +22,8 @@ from lab.calico.resources import read_all
 from lab.kube.client import NAMESPACES, PODS, ApiClient, Reflector, synced
 from lab.policy.rules import PolicedPod
 from lab.policy.table import policy_table
+from lab.runtime import kernel, netns
+from lab.runtime.agents_config import host_tree
 from lab.topology import LabRegion
 
 log = logging.getLogger(__name__)

@@ -10,13 +10,13 @@ from pathlib import Path
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
-from lab import netns
-from lab.agents_config import host_tree
-from lab.kube.identities import ADMIN, VERIFIER
 from lab.kubeadm import images, workloads
 from lab.kubeadm.settings import Settings
-from lab.paths import LabFolder
-from lab.resolver import RESOLV_CONF
+from lab.network.resolver import RESOLV_CONF
+from lab.runtime import netns
+from lab.runtime.agents_config import host_tree
+from lab.runtime.identities import ADMIN, VERIFIER
+from lab.runtime.paths import LabFolder
 from lab.topology import LabNode, LabTopology
 from provision.bootstrap.spec import Host
 from provision.files import write_secret

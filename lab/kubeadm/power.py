@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from lab.agents_config import host_tree
+from lab.runtime.agents_config import host_tree
 from lab.topology import LabNode
 
 

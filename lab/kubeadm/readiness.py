@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import socket
 
-from lab import netns
-from lab.readiness import NotReadyError
+from lab.cluster.readiness import NotReadyError
+from lab.runtime import netns
 from lab.topology import LabNode, LabTopology
 
 

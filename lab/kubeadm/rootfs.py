@@ -19,7 +19,7 @@ from pathlib import Path
 
 from filelock import FileLock
 
-from lab.host import LabUnavailableError, search_path
+from lab.runtime.host import LabUnavailableError, search_path
 from provision.errors import ProvisionError
 from provision.provider import NoProgress, Progress
 from provision.steps import Step, StepContext, StepRunner

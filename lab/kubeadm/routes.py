@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv4Network
 
-from lab.fabric import netlink, peering_ends
+from lab.network.fabric import netlink, peering_ends
 from lab.topology import LabRegion, LabTopology
 
 

@@ -6,7 +6,7 @@ import json
 from dataclasses import asdict, dataclass
 from enum import StrEnum
 
-from lab.paths import LabFolder
+from lab.runtime.paths import LabFolder
 
 
 class Until(StrEnum):

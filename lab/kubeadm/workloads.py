@@ -13,14 +13,16 @@ from functools import partial
 from pathlib import Path
 
 from analysis.formation.members import database_of
-from lab import database, rbac, seed
+from lab import database
+from lab.boot import seed
+from lab.cluster import rbac
+from lab.cluster.manifests import STORAGE_CLASS, config_map, namespace, service_account, storage_class
 from lab.database import cockroach, standin
 from lab.kube.objects import SELECTED_NODE, KubeObject
 from lab.kubeadm import images, remote_pods
 from lab.kubeadm.settings import Settings
-from lab.manifests import STORAGE_CLASS, config_map, namespace, service_account, storage_class
-from lab.namespace_exec import command_at
-from lab.paths import LabFolder
+from lab.runtime.namespace_exec import command_at
+from lab.runtime.paths import LabFolder
 from lab.topology import LabRegion, LabTopology, topology_from_spec
 from provision.errors import ProvisionError
 from provision.provider import NoProgress

@@ -16,7 +16,7 @@ from analysis.core.suggestions import did_you_mean
 from lab import state
 from lab.entry import Entry, LabPod, environment
 from lab.kube.real.assets import KubeAssets, find_assets
-from lab.stages import Stage
+from lab.runtime.stages import Stage
 from lab.topology import TOPOLOGIES, LabTopology
 from meshproof.output import StatusLine, json_option
 from provision.errors import ProvisionError

@@ -14,18 +14,19 @@ from analysis.core.fleet import Capability, ClusterHandle, Fleet, OutageMode
 from analysis.core.plan import Cni
 from analysis.core.suggestions import did_you_mean
 from analysis.facts import POSTGRESQL, Gap, Networks
-from lab import cloud_facts, state
+from lab import state
 from lab.calico.authentication import kernel_signs_segments
+from lab.cluster.profiles import PROFILES, Profile
 from lab.database import standin
 from lab.database.certificates import database_access
 from lab.entry import ROUTER, Entry
 from lab.entry import environment as host_environment
-from lab.host import etcd_program, version_in_words
 from lab.kube.real.assets import find_assets
 from lab.launcher import await_stage, database_engine, ends_with_this_process, launch, let_live
-from lab.paths import LabFolder
-from lab.profiles import PROFILES, Profile
-from lab.stages import Stage
+from lab.network import cloud_facts
+from lab.runtime.host import etcd_program, version_in_words
+from lab.runtime.paths import LabFolder
+from lab.runtime.stages import Stage
 from lab.topology import TOPOLOGIES, LabTopology
 from provision.environment.file import load_environment
 from provision.environment.model import Environment

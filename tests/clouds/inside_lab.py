@@ -16,8 +16,8 @@ from lab.database.certificates import database_access
 from lab.kubeadm import workloads
 from lab.kubeadm.nodes import ssh_host
 from lab.kubeadm.power import power_off, power_on
-from lab.namespace_exec import command_at
-from lab.paths import LabFolder
+from lab.runtime.namespace_exec import command_at
+from lab.runtime.paths import LabFolder
 from lab.topology import topology_from_spec
 from provision.environment.model import Environment
 from provision.environment.sections.provider import AttachSettings

@@ -16,10 +16,10 @@ from tenacity import Retrying, retry_if_not_result, stop_after_delay, wait_fixed
 
 from analysis.core.fleet import OutageMode
 from lab import state
-from lab.host import LabUnavailableError
 from lab.kubeadm import rootfs
 from lab.launcher import await_stage, launch
-from lab.stages import Stage
+from lab.runtime.host import LabUnavailableError
+from lab.runtime.stages import Stage
 from lab.topology import kubeadm
 from meshproof.cli import main
 from provision.environment.file import load_environment

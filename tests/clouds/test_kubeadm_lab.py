@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from lab import state
-from lab.control import wait_for
 from lab.entry import Entry, environment
+from lab.faults.control import wait_for
 from lab.kubeadm import images, power
 from lab.outages import run_script
-from lab.paths import LabFolder
+from lab.runtime.paths import LabFolder
 
 pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="lab:kubeadm needs root"), pytest.mark.timeout(600)]
 
@@ -22,7 +22,8 @@ CONTROL_PLANE, WORKER = "us-east-1/node-1", "us-east-1/node-2"
 PREAMBLE = f"""
 import pathlib, sys
 sys.path.insert(0, {str(PROJECT)!r})
-from lab import paths, topology
+from lab.runtime import paths
+from lab import topology
 from provision.provider import NoProgress
 folder, lab = paths.LabFolder(pathlib.Path(sys.argv[1])), topology.kubeadm("bare", regions=2)
 """

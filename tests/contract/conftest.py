@@ -19,9 +19,9 @@ import pytest
 import urllib3
 from kubernetes import client, config, watch
 
-from lab.kube.identities import ADMIN, NODE_AGENT
 from lab.kube.pki import KubeContext, create_cluster_pki, write_kubeconfig
 from lab.kube.real.assets import API_SERVER, KubeAssets, find_assets
+from lab.runtime.identities import ADMIN, NODE_AGENT
 from provision.files import write_secret
 from provision.lab_options import KUBE_ASSETS_OPTION
 

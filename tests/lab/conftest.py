@@ -18,10 +18,10 @@ from tenacity import Retrying, retry_if_result, stop_after_delay, wait_fixed
 
 from analysis.facts import COCKROACHDB
 from lab import state
-from lab.host import LabUnavailableError, isolation, search_path
 from lab.kube.real.assets import API_SERVER, find_assets
 from lab.launcher import await_stage, launch
-from lab.stages import Stage
+from lab.runtime.host import LabUnavailableError, isolation, search_path
+from lab.runtime.stages import Stage
 from lab.topology import aws_calico, azure_cilium
 from provision.lab_options import KUBE_ASSETS_OPTION
 from provision.provider import NoProgress
@@ -29,8 +29,8 @@ from provision.provider import NoProgress
 PROJECT = Path(__file__).parents[2]
 CONTAINED_PREAMBLE = """
 import os, socket, subprocess
-from lab import kernel, netns
-from lab.container import mount_private_trees
+from lab.runtime import kernel, netns
+from lab.boot.container import mount_private_trees
 mount_private_trees()
 """
 

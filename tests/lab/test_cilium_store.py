@@ -28,10 +28,10 @@ from lab.cilium.names import ADMIN_SECRET, REMOTE_USER, mesh_name
 from lab.cilium.remote import Access, ClusterIds, RemoteCluster
 from lab.cilium.settings import EtcdSettings
 from lab.cilium.state import NodeSource
-from lab.control import wait_for
+from lab.faults.control import wait_for
 from lab.faults.model import Finished
 from lab.faults.steps.cilium.components import COPY_PORT, BackendsKept, RoleMayWrite, StoreCopied, ask_store
-from lab.host import LabUnavailableError, etcd_program
+from lab.runtime.host import LabUnavailableError, etcd_program
 from tests.unit.lab.cilium.agent_world import EAST, WEST, node
 
 LOOPBACK = IPv4Address("127.0.0.1")

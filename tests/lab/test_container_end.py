@@ -8,8 +8,8 @@ import subprocess
 
 import pytest
 
-from lab.host import LabUnavailableError, isolation
 from lab.kube.kubelet.process import end_all_with, mounts_of
+from lab.runtime.host import LabUnavailableError, isolation
 
 _DETACHED = "setsid sh -c 'echo $$; exec sleep 600' & wait"
 

@@ -19,10 +19,10 @@ from lab import state
 from lab.database.certificates import STORE, database_access
 from lab.database.standin import CONFIGURATION
 from lab.entry import Entry, environment
-from lab.host import postgresql_programs
 from lab.kube.kubelet.process import identity_is_mapped
 from lab.launcher import await_stage, launch
-from lab.stages import Stage
+from lab.runtime.host import postgresql_programs
+from lab.runtime.stages import Stage
 from lab.topology import aws_calico
 from provision.errors import ProvisionError
 from provision.process import Process

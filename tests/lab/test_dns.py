@@ -11,9 +11,9 @@ import pytest
 from kubernetes import client, config
 from kubernetes.stream import stream
 
-from lab.control import LabControl
 from lab.entry import Entry, environment
 from lab.faults import CATALOGUES
+from lab.faults.control import LabControl
 from lab.faults.model import Planted
 from tests.lab.waiting import eventually
 

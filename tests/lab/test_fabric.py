@@ -4,7 +4,8 @@ import json
 
 BUILD = """
 import json
-from lab import fabric, topology
+from lab.network import fabric
+from lab import topology
 lab = topology.aws_calico("built", regions=8, nodes=2)
 fabric.build(lab)
 def show(name, what):

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from lab.host import USER_NAMESPACE_OPTION, LabUnavailableError, isolation
+from lab.runtime.host import USER_NAMESPACE_OPTION, LabUnavailableError, isolation
 
 WITHOUT_USER_NAMESPACES = "echo 0 > /proc/sys/user/max_user_namespaces && "
 WITHOUT_RIGHTS = "exec setpriv --bounding-set=-all --inh-caps=-all "
@@ -54,7 +54,7 @@ def test_a_machine_that_allows_nothing_is_told_apart_and_the_reader_told_what_to
 def test_missing_tools_are_named_with_their_packages(monkeypatch, tmp_path):
     for tool in ("unshare", "nsenter", "ip", "nft", "dnsmasq", "pdns_recursor"):
         (tmp_path / tool).touch(mode=0o755)
-    monkeypatch.setattr("lab.host.search_path", lambda: os.fspath(tmp_path))
+    monkeypatch.setattr("lab.runtime.host.search_path", lambda: os.fspath(tmp_path))
 
     with pytest.raises(LabUnavailableError, match="not installed: bird, ping") as refusal:
         isolation.__wrapped__()

@@ -10,9 +10,9 @@ import pytest
 
 from analysis.core.fleet import Capability, Stand
 from lab import state
-from lab.cloud import security_group
-from lab.paths import LabFolder
-from lab.stages import Stage
+from lab.network.cloud import security_group
+from lab.runtime.paths import LabFolder
+from lab.runtime.stages import Stage
 from lab.topology import aws_calico
 from provision.environment.file import load_environment
 from provision.errors import ProvisionError

@@ -13,8 +13,8 @@ from tenacity import retry, retry_if_exception_type, stop_after_delay, wait_fixe
 
 from lab import state
 from lab.launcher import await_stage, launch
-from lab.paths import LabFolder
-from lab.stages import Stage
+from lab.runtime.paths import LabFolder
+from lab.runtime.stages import Stage
 from lab.topology import aws_calico
 from provision.process import Process
 from provision.provider import NoProgress
@@ -23,7 +23,7 @@ LAUNCH_AND_WAIT = """
 import signal, sys
 from lab import state
 from lab.launcher import await_stage, launch
-from lab.stages import Stage
+from lab.runtime.stages import Stage
 from lab.topology import aws_calico
 from provision.provider import NoProgress
 
@@ -126,7 +126,7 @@ def test_four_labs_stand_side_by_side(home, meshproof):
 def test_a_part_that_dies_takes_the_lab_with_it_and_is_named(home):
     lab = start("half")
     parts = descendants(lab.container.pid)
-    victim = next(pid for pid in parts if b"lab.agents" in Path(f"/proc/{pid}/cmdline").read_bytes())
+    victim = next(pid for pid in parts if b"lab.boot.agents" in Path(f"/proc/{pid}/cmdline").read_bytes())
     processes = all_processes(lab)
 
     os.kill(victim, signal.SIGKILL)

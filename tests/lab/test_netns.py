@@ -64,7 +64,7 @@ def test_a_command_that_the_kernel_refuses_is_named_with_its_answer(contained):
 
 @pytest.mark.parametrize("name", ["", "..", "a/b"])
 def test_a_name_that_would_leave_the_folder_is_refused(name):
-    from lab import netns
+    from lab.runtime import netns
 
     with pytest.raises(ValueError, match="not a name"):
         netns.path(name)

@@ -15,8 +15,8 @@ from tenacity import retry, retry_if_result, stop_after_delay, wait_fixed
 
 from analysis.core.fleet import OutageMode
 from lab import outages as lab_outages
-from lab.control import LabControl
 from lab.entry import Entry, environment
+from lab.faults.control import LabControl
 from provision.environment.file import load_environment
 from provision.outages import OutageError, OutageOrder
 from provision.outages import journal as journal_module

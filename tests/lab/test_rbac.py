@@ -7,7 +7,7 @@ import pytest
 
 from analysis.core.fleet import Capability
 from analysis.core.plan import Cni
-from lab.control import LabControl
+from lab.faults.control import LabControl
 from probes.runtime import preflight
 from probes.runtime.errors import MissingPermissions
 from probes.runtime.mesh import Mesh

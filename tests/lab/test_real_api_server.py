@@ -8,11 +8,11 @@ import pytest
 from kubernetes import client, config
 
 from lab import state
+from lab.cluster.profiles import profile_of
 from lab.entry import Entry, environment
 from lab.kube.real.assets import find_assets
 from lab.launcher import await_stage, launch
-from lab.profiles import profile_of
-from lab.stages import Stage, milestones
+from lab.runtime.stages import Stage, milestones
 from lab.topology import aws_calico
 from provision.lab_options import KUBE_ASSETS_OPTION, KUBE_ASSETS_VARIABLE
 from provision.provider import NoProgress

@@ -14,7 +14,7 @@ from kubernetes import client, config
 
 from lab import state
 from lab.launcher import await_stage, launch
-from lab.stages import Stage
+from lab.runtime.stages import Stage
 from lab.topology import aws_calico
 from provision.lab_options import Timers
 from provision.provider import NoProgress

@@ -23,8 +23,8 @@ from typing import Any
 import yaml
 
 from analysis.core.verdict import Outcome
-from lab.control import wait_for
 from lab.faults import CATALOGUES
+from lab.faults.control import wait_for
 from lab.faults.model import Fault, FaultError, Planted
 from tools.prove import CONFIRM_WITHIN, REPORTS, TrialLab
 from tools.sweep.recording import FILE, Recording

@@ -12,7 +12,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from ipaddress import IPv4Address
 
-from lab import kernel
 from lab.calico.cni import device_name
 from lab.calico.control_plane import CALICO_NODE, NAMESPACE
 from lab.calico.policy.endpoints import endpoints, inherited, is_endpoint, what_matters
@@ -48,6 +47,7 @@ from lab.kube.client import (
 )
 from lab.policy.rules import Action, PolicedPod
 from lab.policy.table import policy_table
+from lab.runtime import kernel
 from lab.topology import LabRegion
 
 log = logging.getLogger(__name__)

@@ -14,7 +14,7 @@ from lab.cilium.dbg.forms import table, to_json
 from lab.cilium.dbg.kvstore import kvstore
 from lab.cilium.dbg.status import StatusOptions
 from lab.cilium.state import AgentState, minor_version
-from lab.kernel import KernelError
+from lab.runtime.kernel import KernelError
 
 _Form = Callable[[AgentState], str]
 

@@ -13,7 +13,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
-from lab import kernel
 from lab.cilium.cni import device_name
 from lab.cilium.etcd import Backoff
 from lab.cilium.policy.known import known_addresses, named_ports
@@ -27,6 +26,7 @@ from lab.cilium.watch import ClusterWatch
 from lab.kube.client import KubeObject
 from lab.policy.rules import PolicedPod
 from lab.policy.table import policy_table
+from lab.runtime import kernel
 
 log = logging.getLogger(__name__)
 

@@ -6,7 +6,7 @@ from ipaddress import IPv4Network
 from typing import Any
 
 from analysis.core.layer import Layer
-from lab.calico.seed import block_affinity, empty_block
+from lab.calico.resources import block_affinity, empty_block
 from lab.faults.expectations import MESH_PATHS, REMOTE_NAMES
 from lab.faults.model import Create, Fault, Patch
 from lab.faults.steps.calico.topology import CALICO, EAST, OHIO, WEST

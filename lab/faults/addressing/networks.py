@@ -6,10 +6,10 @@ from typing import Any
 
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni
-from lab.cloud import SUBNET_BRIDGE
 from lab.faults.expectations import MESH_PATHS
 from lab.faults.model import Command, Create, Fault, Patch
 from lab.faults.steps.objects import SERVICES, object_is_there, object_says
+from lab.network.cloud import SUBNET_BRIDGE
 from lab.topology import LabNode, LabRegion, LabTopology
 
 UNSEEN = MESH_PATHS | {

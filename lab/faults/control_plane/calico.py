@@ -18,7 +18,7 @@ from lab.calico.control_plane import (
     remote_cluster_name,
 )
 from lab.calico.federated_services import SELECTOR
-from lab.calico.seed import empty_block
+from lab.calico.resources import empty_block
 from lab.faults.expectations import CUT_OFF, UNCONNECTED
 from lab.faults.model import Confirm, Control, Create, Delete, Fault, Filter, Patch
 from lab.faults.steps.calico.bird import Birdcl, BirdConfig, birdcl, protocol, session_is

@@ -11,13 +11,13 @@ from typing import Any
 from analysis.core.layer import Layer
 from analysis.core.plan import DatabasePlan
 from analysis.formation.members import database_of
+from lab.boot.seed import PAUSE_IMAGE
+from lab.cluster.manifests import STORAGE_CLASS
 from lab.faults.expectations import KNOCKED
 from lab.faults.model import Control, Create, Delete, Fault, FaultError, Patch
 from lab.faults.steps.database import budget_path, database_fault
 from lab.faults.steps.objects import Edited, object_is_gone, object_is_there, object_says
 from lab.kube.objects import DEFAULT_CLASS
-from lab.manifests import STORAGE_CLASS
-from lab.seed import PAUSE_IMAGE
 from lab.topology import LabRegion, LabTopology
 
 PODS = "/api/v1/namespaces/default/pods"

@@ -12,12 +12,12 @@ from analysis.core.layer import Layer
 from analysis.core.plan import Cni
 from analysis.facts import SecurityRule
 from lab.calico.felix import TUNNEL_MTU
-from lab.cloud import ANYBODY, CHECKED, TABLE, UDP
 from lab.faults.expectations import MESH_PATHS
 from lab.faults.model import Command, Confirm, Fault, Filter, Patch, Step
 from lab.faults.steps.calico.topology import CALICO
 from lab.faults.steps.cloud import RulesChanged, group_changed, router, with_rule
 from lab.faults.steps.node import command_succeeds, place
+from lab.network.cloud import ANYBODY, CHECKED, TABLE, UDP
 from lab.topology import (
     AZURE,
     CILIUM_PORT,

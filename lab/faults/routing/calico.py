@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from analysis.core.layer import Layer
 from analysis.core.plan import REFLECTOR_LABEL
+from lab.boot.images import BIRD_CONFIG
 from lab.calico.birdconfig import TUNNEL_DEVICE
 from lab.calico.resources import REFLECTOR_ANNOTATION
 from lab.faults.expectations import CUT_OFF, MESH_PATHS, REMOTE_NAMES
@@ -23,7 +24,6 @@ from lab.faults.steps.calico.bird import (
 from lab.faults.steps.calico.topology import CALICO, EAST, OHIO, WEST
 from lab.faults.steps.node import WhileCordoned, place, route_is_gone, route_is_there, table_is_loaded, when_cordoned
 from lab.faults.steps.objects import object_is_gone, object_says
-from lab.images import BIRD_CONFIG
 from lab.topology import LabNode
 
 _BGP = f"{CALICO}/bgpconfigurations/default"

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from analysis.facts import SecurityRule
-from lab.cloud import TABLE, rule_text, security_group
 from lab.faults.model import Confirm, Control
 from lab.faults.steps.node import kernel_routes
+from lab.network.cloud import TABLE, rule_text, security_group
 from lab.topology import LabRegion, LabTopology
 
 Change = Callable[[str], str]

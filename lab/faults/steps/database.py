@@ -18,7 +18,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from analysis.core.layer import Layer
 from analysis.core.plan import DatabasePlan
 from analysis.formation.members import database_of
-from lab.control import wait_for
+from lab.faults.control import wait_for
 from lab.faults.model import Confirm, Control, Fault, FaultError, Filter, Step
 from lab.faults.steps.database_client import ask_patroni, pod_place, primary_region, rows_of, run_sql, standby_regions
 from lab.kube.objects import is_ready

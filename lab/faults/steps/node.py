@@ -9,9 +9,9 @@ from datetime import timedelta
 from ipaddress import IPv4Address
 from typing import Any
 
-from lab.control import wait_for
+from lab.faults.control import wait_for
 from lab.faults.model import PLANTED_TABLE, Confirm, Control, Filter
-from lab.kube.identities import ADMIN
+from lab.runtime.identities import ADMIN
 from lab.topology import API_SERVER_PORT, LabNode, LabRegion
 
 

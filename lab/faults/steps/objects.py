@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from lab.boot.seed import PAUSE_IMAGE
 from lab.faults.model import Confirm, Control, FaultError
-from lab.seed import PAUSE_IMAGE
 from lab.topology import LabNode
 
 PODS = "/api/v1/namespaces/default/pods"

@@ -11,7 +11,6 @@ from typing import Any
 
 from analysis.core.layer import Layer
 from analysis.facts import SecurityRule
-from lab.cloud import ANYBODY, FORWARDED, SUBNET_BRIDGE, TCP, TRAFFIC, UDP
 from lab.faults.expectations import DENIALS, OVERLAY_SEVERED, SEVERED
 from lab.faults.model import Command, Confirm, Control, Fault, Patch
 from lab.faults.steps.cloud import (
@@ -29,6 +28,7 @@ from lab.faults.steps.cloud import (
 )
 from lab.faults.steps.node import kernel_routes
 from lab.faults.steps.objects import object_says
+from lab.network.cloud import ANYBODY, FORWARDED, SUBNET_BRIDGE, TCP, TRAFFIC, UDP
 from lab.topology import AZURE, CILIUM_PORT, INTERNET, LabRegion, LabTopology
 
 CALICO = "/apis/crd.projectcalico.org/v1"

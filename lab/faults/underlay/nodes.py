@@ -10,15 +10,15 @@ from ipaddress import IPv4Address
 
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni
-from lab.agents_config import host_tree
-from lab.cloud import NOT_TRANSITIVE
+from lab.boot.images import python_interpreter
 from lab.faults.expectations import MESH_PATHS, SEVERED
 from lab.faults.model import Command, Confirm, Control, Fault, Filter, Patch
 from lab.faults.steps.cloud import RulesChanged, from_sources, group_changed, group_says, router, without_rule
 from lab.faults.steps.node import command_succeeds, place, table_is_loaded
 from lab.faults.steps.objects import object_says
-from lab.images import python_interpreter
-from lab.node_files import SYSCTL_FILE
+from lab.network.cloud import NOT_TRANSITIVE
+from lab.runtime.agents_config import host_tree
+from lab.runtime.node_files import SYSCTL_FILE
 from lab.topology import API_SERVER_PORT, AWS, CILIUM_PORT, OPERATOR, VXLAN_PORT, LabNode, LabRegion, LabTopology
 
 _KUBELET, _SSH = 10250, 22

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 
 from analysis.core.layer import Layer
 from analysis.facts import SecurityRule
-from lab.cloud import ICMP, TCP
 from lab.faults.model import Fault
 from lab.faults.steps.cloud import from_sources, group_changed, group_says, with_rule, without_rule
+from lab.network.cloud import ICMP, TCP
 from lab.topology import API_SERVER_PORT, AZURE, OPERATOR, LabRegion, LabTopology
 
 _KUBELET = 10250

@@ -21,7 +21,7 @@ from lab.kube.apiserver.config import ClusterConfig, read_config
 from lab.kube.apiserver.endpoints import first_listeners, node_listeners
 from lab.kube.apiserver.errors import ApiError
 from lab.kube.apiserver.server import ApiServer
-from lab.tls import lab_context
+from lab.runtime.tls import lab_context
 
 SHUTDOWN_TIMEOUT_S = 0.5
 MAX_LINE_BYTES = 1 << 20

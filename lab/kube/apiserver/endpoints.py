@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import socket
 
-from lab import netns
-from lab.agents_config import fabric_ready
 from lab.kube.apiserver.config import ClusterConfig
+from lab.runtime import netns
+from lab.runtime.agents_config import fabric_ready
 
 LOOPBACK = "127.0.0.1"
 BACKLOG = 128

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Any, TypeAlias
 
-from lab import netns
 from lab.kube.client import KubeObject
-from lab.tls import CURVE
+from lab.runtime import netns
+from lab.runtime.tls import CURVE
 
 Check: TypeAlias = Callable[[], Awaitable[bool]]
 

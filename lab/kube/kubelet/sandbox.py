@@ -14,11 +14,11 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address
 from pathlib import Path
 
-from lab import netns
 from lab.kube.client import KubeObject
 from lab.kube.kubelet import kernel, process
 from lab.kube.kubelet.network import PodNetwork
 from lab.kube.kubelet.process import Launch, Process, ProcessStarter
+from lab.runtime import netns
 
 log = logging.getLogger(__name__)
 

@@ -11,7 +11,6 @@ from pathlib import Path
 
 from aiohttp import WSMsgType, web
 
-from lab import netns
 from lab.kube.kubelet import channels, streams
 from lab.kube.kubelet.channels import Input, InputEnd, Resize
 from lab.kube.kubelet.containers import OUTPUT_AFTER_END_S, Container
@@ -20,7 +19,8 @@ from lab.kube.kubelet.pods import Pod
 from lab.kube.kubelet.portforward import forward
 from lab.kube.kubelet.process import Process, ProcessStarter
 from lab.kube.kubelet.streams import Terminal
-from lab.tls import lab_context
+from lab.runtime import netns
+from lab.runtime.tls import lab_context
 
 log = logging.getLogger(__name__)
 

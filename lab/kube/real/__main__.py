@@ -19,7 +19,6 @@ from pathlib import Path
 from lab.kube.apiserver.config import ClusterConfig
 from lab.kube.apiserver.endpoints import LOOPBACK, first_listeners, node_listeners
 from lab.kube.client import ApiClient, ApiError
-from lab.kube.identities import ADMIN
 from lab.kube.real import relay
 from lab.kube.real.config import RealConfig, read_config
 from lab.kube.real.lifecycle import NamespaceLifecycle
@@ -33,7 +32,8 @@ from lab.kube.real.servers import (
     hold_port,
     write_token_file,
 )
-from lab.waiting import wait_until
+from lab.runtime.identities import ADMIN
+from lab.runtime.waiting import wait_until
 
 
 async def serve(config: RealConfig) -> None:

@@ -32,7 +32,7 @@ async def load(client: ApiClient, objects: Iterable[KubeObject]) -> None:
 
     Args:
         client: with all rights.
-        objects: as `lab.seed` makes them.
+        objects: as `lab.boot.seed` makes them.
 
     Raises:
         LoadError: one is refused, or still is after a while where that may pass.

@@ -9,7 +9,7 @@ import pytest
 
 from analysis.core.catalogue import load_catalogue
 from analysis.core.fleet import Capability, Fleet
-from lab.profiles import PROFILES
+from lab.cluster.profiles import PROFILES
 from lab.topology import TOPOLOGIES
 
 SUITES = Path(__file__).parents[3] / "suites"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from lab import seed
+from lab.boot import seed
 from lab.calico.resources import (
     CalicoCluster,
     read_all,

@@ -6,9 +6,9 @@ import tarfile
 import pytest
 
 from analysis.facts import COCKROACHDB
-from lab import cgroups
 from lab.kubeadm import images, workloads
 from lab.launcher import database_engine
+from lab.runtime import cgroups
 from lab.topology import kubeadm
 from provision.errors import ProvisionError
 from provision.lab_options import IMAGES_VARIABLE

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from lab.boot.images import BIRD_CONFIG, BIRD_SOCKET
 from lab.faults.model import Confirm, Control, FaultError
 from lab.faults.steps.node import place, route_is_there
-from lab.images import BIRD_CONFIG, BIRD_SOCKET
 from lab.topology import LabNode
 
 BIRDCL = ("birdcl", "-s", BIRD_SOCKET)

@@ -13,11 +13,11 @@ from typing import Any
 from lab.cilium.datapath import ROUTE_MTU, TUNNEL_DEVICE, TUNNEL_TABLE
 from lab.cilium.keys import ADDRESSES, SERVICES, StoredService, endpoint_key, service_key, service_value
 from lab.cilium.state import Backend
-from lab.control import wait_for
+from lab.faults.control import wait_for
 from lab.faults.model import Confirm, Control, Filter, Step
 from lab.faults.steps.cilium.topology import IDENTITIES, SYSTEM
 from lab.faults.steps.node import begin, place
-from lab.host import etcd_program
+from lab.runtime.host import etcd_program
 from lab.topology import CILIUM_VNI, LabNode, LabRegion
 
 AGENT = "cilium"

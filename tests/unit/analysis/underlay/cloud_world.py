@@ -28,7 +28,7 @@ from analysis.facts import (
 )
 from analysis.underlay import vpc
 from analysis.underlay.security_groups import rules as rulesets
-from lab.cloud import gateway_name, peering_name, security_group
+from lab.network.cloud import gateway_name, peering_name, security_group
 from lab.topology import AZURE, LabTopology, aws_calico, azure_cilium
 
 ANYBODY = IPv4Network("0.0.0.0/0")

@@ -7,7 +7,7 @@ from ipaddress import IPv4Address, IPv4Network
 import pytest
 
 from lab.calico.ipam import Ipam, NoAddressError, Owner, allocate, ordinals, release
-from lab.calico.seed import block_affinity, empty_block
+from lab.calico.resources import block_affinity, empty_block
 from lab.kube.client import Change, ChangeKind, Conflict
 
 A = Owner("handle-a", "default", "a", "node-1")

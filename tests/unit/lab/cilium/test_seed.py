@@ -5,7 +5,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from lab import seed
+from lab.boot import seed
 from lab.cilium import credentials
 from lab.dns.translation import PIECE, translate
 from lab.topology import azure_cilium

@@ -9,8 +9,8 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from lab.kube.identities import ADMIN, IDENTITIES, VERIFIER, service_account
 from lab.kube.pki import KubeContext, create_cluster_pki, write_kubeconfig
+from lab.runtime.identities import ADMIN, IDENTITIES, VERIFIER, service_account
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from cryptography.x509.oid import NameOID
 from tenacity import retry, stop_after_delay, wait_fixed
 
 from analysis.core.fleet import DatabaseAccess
-from lab.host import LabUnavailableError, postgresql_programs
+from lab.runtime.host import LabUnavailableError, postgresql_programs
 from probes.database.session import login, open_connection
 
 HOST = "cockroachdb-0.cockroachdb.us-east-1.svc.cluster.local"

@@ -10,15 +10,15 @@ from ipaddress import IPv4Address
 import pytest
 from aiohttp import web
 
-from lab import seed
+from lab.boot import seed
 from lab.kube.apiserver.authentication import Authenticator
 from lab.kube.apiserver.server import ApiServer
 from lab.kube.client import NODES, PODS, SERVICES, ApiClient
-from lab.kube.identities import ADMIN
 from lab.kube.pki import create_cluster_pki
 from lab.kube.real import load as loading
 from lab.kube.real.discovery import all_served_kinds
 from lab.kube.real.load import LoadError, load
+from lab.runtime.identities import ADMIN
 from lab.topology import aws_calico
 
 TOPOLOGY = aws_calico("seeded", regions=2, nodes=2)

@@ -9,7 +9,8 @@ import pytest
 
 from analysis.facts import COCKROACHDB, DatabaseMember, Gap, Networks, ProbeProtocol, Purpose
 from kube.errors import ApiError
-from lab import database, seed
+from lab import database
+from lab.boot import seed
 from lab.topology import aws_calico, azure_cilium
 from probes.observers.dns.resolution import (
     ask_patiently,

@@ -1,0 +1,215 @@
+"""The links and routes under the clusters: VPC routers, peerings, node links, internet gateways.
+
+They are made over netlink, with pyroute2. A VPC is one namespace: a bridge that the nodes are plugged into, and the
+router's own legs to the peered VPCs and to the internet. What its rules let through says `lab.network.cloud`.
+
+Devices are named after what is at their other end, so that a router's `ip link` reads as a map; the alias of a device
+is the name that the cloud would give what it leads to: instance, peering or gateway.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from ipaddress import IPv4Address, IPv4Interface
+from pathlib import Path
+from socket import if_nametoindex
+from typing import Any
+
+from lab.network import cloud
+from lab.network.cloud import SUBNET_BRIDGE
+from lab.runtime import kernel, netns
+from lab.runtime.node_files import write_node_files
+from lab.topology import EGRESS, INTERNET, OPERATOR, STRANGER, UNDERLAY_MTU, LabRegion, LabTopology
+
+NODE_INTERFACE = "eth0"
+
+PEERING_RATE = "300mbit"
+"""Regions are joined by lines of a limited rate. Without one, veth would carry plain packets at the speed of memory and
+encapsulated ones at the speed of the processor, and the share of throughput that pods get would say nothing."""
+
+_SIDE_BY_SIDE = 4
+_GATEWAY_LINKS = int(IPv4Address("169.254.200.0"))
+
+_SYSCTLS = {
+    "net/ipv4/ip_forward": "1",
+    # The lab is judged by its routes; the strict reverse path filter would hide a wrong one behind a drop.
+    "net/ipv4/conf/all/rp_filter": "0",
+    "net/ipv4/conf/default/rp_filter": "0",
+    "net/ipv4/conf/all/send_redirects": "0",
+    "net/ipv4/conf/default/send_redirects": "0",
+    # Routers answer every packet whose time to live is over, so that many paths can be traced at once.
+    "net/ipv4/icmp_ratelimit": "0",
+    # IPv4 only: no router solicitations and duplicate address detection on hundreds of links.
+    "net/ipv6/conf/all/disable_ipv6": "1",
+    "net/ipv6/conf/default/disable_ipv6": "1",
+}
+_PING_GROUPS = "net/ipv4/ping_group_range"
+
+
+@dataclass(frozen=True)
+class GatewayLink:
+    """The link between a VPC router and the internet, a /30 of its own."""
+
+    region: str
+    router_address: IPv4Interface
+    internet_address: IPv4Interface
+
+
+def gateway_links(topology: LabTopology) -> tuple[GatewayLink, ...]:
+    """One internet gateway per region."""
+    return tuple(
+        GatewayLink(
+            region.name,
+            IPv4Interface((_GATEWAY_LINKS + 4 * region.index + 1, 30)),
+            IPv4Interface((_GATEWAY_LINKS + 4 * region.index + 2, 30)),
+        )
+        for region in topology.regions
+    )
+
+
+def namespaces(topology: LabTopology) -> tuple[str, ...]:
+    """Every namespace of the fabric: routers, nodes, the internet."""
+    return (
+        *(region.router for region in topology.regions),
+        *(node.netns for node in topology.nodes),
+        INTERNET,
+    )
+
+
+def build(topology: LabTopology) -> None:
+    """Make the whole fabric in the calling process's `/run/netns`.
+
+    Raises:
+        KernelError: a command failed.
+        OSError: a namespace could not be made.
+    """
+    write_node_files(topology)
+    for name in namespaces(topology):
+        netns.create(name)
+        with netns.inside(name):
+            for key, value in _SYSCTLS.items():
+                _write_sysctl(key, value)
+            _allow_ping_to_all()
+    for region in topology.regions:
+        _links(topology, region)
+    _internet(topology)
+    for region in topology.regions:
+        _router(topology, region)
+        for node in region.nodes:
+            with netlink(node.netns) as ip:
+                _configure(ip, NODE_INTERFACE, IPv4Interface((node.address, region.plan.node_cidr.prefixlen)))
+                _route(ip, gateway=str(region.gateway))
+    with ThreadPoolExecutor(_SIDE_BY_SIDE) as pool:
+        list(pool.map(partial(_load_rules, topology), topology.regions))
+        list(pool.map(partial(_limit_peerings, topology), topology.regions))
+
+
+@contextmanager
+def netlink(namespace: str) -> Iterator[Any]:
+    """A `pyroute2.IPRoute`, with the calling thread in that network namespace.
+
+    Raises:
+        KernelError: the kernel refused a request.
+    """
+    from pyroute2 import IPRoute, NetlinkError  # here, so that only the process that builds pays for the import
+
+    with netns.inside(namespace), IPRoute(groups=0) as ip:
+        try:
+            yield ip
+        except NetlinkError as error:
+            raise kernel.KernelError(f"in {namespace}: a link, address or route was refused: {error}") from error
+
+
+def peering_ends(topology: LabTopology, region: LabRegion) -> Iterator[tuple[LabRegion, IPv4Interface, IPv4Interface]]:
+    """For each peering of the region: the other region, this router's address and the other router's."""
+    for peering, other in zip(topology.peerings_of(region.name), topology.neighbours(region.name), strict=True):
+        ends = (peering.a_address, peering.b_address)
+        near, far = ends if region.name == peering.a else reversed(ends)
+        yield other, near, far
+
+
+def _links(topology: LabTopology, region: LabRegion) -> None:
+    """The router's bridge, and every veth pair that the router is the first end of."""
+    pairs = (
+        *((node.alias, NODE_INTERFACE, node.netns) for node in region.nodes),
+        *((each.b, each.a, topology.region(each.b).router) for each in topology.peerings if each.a == region.name),
+        (INTERNET, region.name, INTERNET),
+    )
+    with netlink(region.router) as ip:
+        ip.link("add", ifname=SUBNET_BRIDGE, kind="bridge", br_mcast_snooping=0)
+        for name, peer_name, peer_namespace in pairs:
+            with netns.path(peer_namespace).open() as namespace:
+                peer = {"ifname": peer_name, "mtu": UNDERLAY_MTU, "net_ns_fd": namespace.fileno()}
+                ip.link("add", ifname=name, kind="veth", mtu=UNDERLAY_MTU, peer=peer)
+
+
+def _router(topology: LabTopology, region: LabRegion) -> None:
+    """Bridge and legs up; routes to the peered networks and to the internet; the rest of the VPC leads nowhere."""
+    gateway = gateway_links(topology)[region.index]
+    with netlink(region.router) as ip:
+        _configure(ip, SUBNET_BRIDGE, IPv4Interface((region.gateway, region.plan.node_cidr.prefixlen)))
+        bridge = if_nametoindex(SUBNET_BRIDGE)
+        for node in region.nodes:
+            ip.link("set", index=if_nametoindex(node.alias), ifalias=node.name, master=bridge, state="up")
+        _configure(ip, INTERNET, gateway.router_address, ifalias=cloud.gateway_name(topology, region.name))
+        _route(ip, gateway=str(gateway.internet_address.ip))
+        _route(ip, dst=str(region.plan.network), type="blackhole")
+        for other, near, far in peering_ends(topology, region):
+            _configure(ip, other.name, near, ifalias=cloud.peering_name(topology, region.name, other.name))
+            _route(ip, dst=str(other.plan.network), gateway=str(far.ip))
+
+
+def _internet(topology: LabTopology) -> None:
+    """Hosts with addresses of their own, and routes to the instances' public ones; nobody out there knows others."""
+    source = {"prefsrc": str(OPERATOR)} if topology.real_nodes else {}  # ssh and kubectl do not choose one
+    with netlink(INTERNET) as ip:
+        for address in (EGRESS.address, OPERATOR, STRANGER):
+            _configure(ip, "lo", IPv4Interface(address))
+        for link, region in zip(gateway_links(topology), topology.regions, strict=True):
+            _configure(ip, link.region, link.internet_address)
+            _route(ip, dst=str(region.public_network), gateway=str(link.router_address.ip), **source)
+
+
+def _configure(ip: Any, device: str, address: IPv4Interface, **attributes: str) -> None:
+    index = if_nametoindex(device)
+    ip.addr("add", index=index, address=str(address.ip), prefixlen=address.network.prefixlen)
+    ip.link("set", index=index, state="up", **attributes)
+
+
+def _route(ip: Any, **attributes: str) -> None:
+    ip.route("add", proto="boot", **attributes)  # the protocol of `ip route add`, by which faults restore routes
+
+
+def _write_sysctl(key: str, value: str) -> None:
+    file = Path("/proc/sys", key)
+    try:
+        file.write_text(value)
+    except FileNotFoundError:
+        if not key.startswith("net/ipv6/"):  # a kernel without IPv6 has nothing to switch off
+            raise
+
+
+def _allow_ping_to_all() -> None:
+    """Ping needs no privileges then, as container runtimes have it."""
+    try:
+        _write_sysctl(_PING_GROUPS, "0 2147483647")
+    except OSError:  # EINVAL: the lab's user namespace has a single group, 0
+        _write_sysctl(_PING_GROUPS, "0 0")
+
+
+def _limit_peerings(topology: LabTopology, region: LabRegion) -> None:
+    kernel.tc(
+        region.router,
+        (
+            f"qdisc add dev {other.name} root tbf rate {PEERING_RATE} burst 128kb latency 50ms"
+            for other in topology.neighbours(region.name)
+        ),
+    )
+
+
+def _load_rules(topology: LabTopology, region: LabRegion) -> None:
+    kernel.load_tables(region.router, cloud.tables(topology, region))

@@ -1,0 +1,1 @@
+"""Linux primitives and configuration that all lab processes use: namespaces, cgroups, nftables, paths, host tools."""
