@@ -16,8 +16,10 @@ OLDEST_MINOR = 36
 """The first in which a node can say that it takes WebSockets: before it, streams came to kubelets as SPDY."""
 
 _TIMEOUT_S = 30.0
-_REMEDY = f"unset {KUBE_ASSETS_VARIABLE}: the lab then runs on its own API server; "
-"lab:kubeadm installs real Kubernetes by itself"
+_REMEDY = (
+    f"unset {KUBE_ASSETS_VARIABLE}: the lab then runs on its own API server; "
+    "lab:kubeadm installs real Kubernetes by itself"
+)
 
 
 @dataclass(frozen=True)
