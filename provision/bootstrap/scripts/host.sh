@@ -48,7 +48,7 @@ check() {
             fail "bootstrapped as '$(<"$STATE/identity")', not '$IDENTITY'; uninstall Kubernetes and remove $STATE to start over"
     else
         local path
-        for path in /etc/kubernetes/kubelet.conf /var/lib/kubelet/pods /var/lib/rancher /var/lib/k0s /var/snap/microk8s; do
+        for path in /etc/kubernetes/kubelet.conf /var/lib/{kubelet/pods,etcd/member,rancher,k0s} /var/snap/microk8s; do
             [[ ! -e $path ]] || fail "$path exists: this host belongs to a cluster that meshproof did not create"
         done
         # Debian's etcd package keeps its data in /var/lib/etcd/default.
