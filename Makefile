@@ -2,10 +2,12 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup verify verify-all test test-clouds check docs prove sweep bench plots lab-up lab-down schema clean
+.PHONY: help setup verify verify-all test test-clouds check docs prove sweep bench plots lab-up lab-down schema lock clean
 
 PYTHON_BIN := .venv/bin/python
 PYTEST := $(PYTHON_BIN) -m pytest
+LOCK = .venv/bin/uv pip compile pyproject.toml --quiet --universal --python-version 3.11 --annotation-style line \
+	--custom-compile-command 'make lock' $(ARGS)
 TESTS := tests/
 SWEEP_SAMPLE := --sample 40 --no-database --profile aws-calico --state broken \
 	--requirement NET-ADDR --requirement NET-ROUTE --requirement MESH-CP \
@@ -30,7 +32,7 @@ setup: ## Install what is missing: system tools (apt) and Python packages (.venv
 	@tools/setup.sh --dev
 
 verify: ## Verify ENV and write reports; fails unless the gate passes (docs/reference/gate.md)
-	@tools/setup.sh
+	@tools/setup.sh --env '$(ENV)'
 	@$(PYTEST) suites/ -n auto --env '$(ENV)' $(ARGS)
 
 verify-all: ## Verify a lab of every profile; SHOULD requirements count too
@@ -54,6 +56,7 @@ check: docs ## Lint, format, types, import directions and the manual
 	@.venv/bin/ruff format --check .
 	@.venv/bin/mypy
 	@.venv/bin/lint-imports --no-logo
+	@.venv/bin/deptry .
 
 docs: ## Build the manual in site/; a broken link or anchor is an error
 	@tools/setup.sh --dev
@@ -85,6 +88,11 @@ lab-down: ## Take the lab NAME down
 schema: ## Write docs/reference/environment.schema.json again, after a change to the environment file's models
 	@tools/setup.sh
 	@$(PYTHON_BIN) -m provision.environment.schema
+
+lock: ## Generate requirements*.txt from pyproject.toml; pins stay unless ARGS="--upgrade-package NAME"
+	@test -x .venv/bin/uv || tools/setup.sh --dev
+	@$(LOCK) --extra aws --extra capture --extra lab -o requirements.txt
+	@$(LOCK) --all-extras --constraint requirements.txt --no-annotate -o requirements-dev.txt
 
 clean: ## Remove reports and caches; .venv stays
 	@find . -path ./.venv -prune -o -name __pycache__ -type d -prune -exec rm -rf {} +

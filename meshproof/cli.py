@@ -14,6 +14,7 @@ COMMANDS = {
         "rbac": "Print the RBAC manifest that an environment file needs.",
         "run": "Verify an environment and write the reports.",
         "replay": "Judge a recording again, without a cluster.",
+        "explain": "Describe a requirement, or list them.",
         "heal": "Undo the outages and delete the pods of a killed run.",
         "cloud-facts": "Export VPC, route and security group data from AWS or Azure.",
         "policy": "Lint network policy manifests.",

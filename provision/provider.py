@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Protocol, cast
 from analysis.core.fleet import Capability, Fleet, OutageMode
 from analysis.core.suggestions import did_you_mean
 from provision.errors import EnvironmentSpecError, ProvisionError
+from provision.extras import require_extra
 from provision.lab_options import DEFAULT_LAB_PROFILE, LAB_PROFILES
 
 if TYPE_CHECKING:
@@ -126,6 +127,8 @@ def provider_for(environment: Environment) -> Provider:
         raise ProvisionError(
             f"no provider {kind!r}{did_you_mean(kind, PROVIDERS)}", expected=f"one of {', '.join(PROVIDERS)}"
         ) from None
+    if kind == LAB:
+        require_extra(LAB)
     return cast(Provider, getattr(import_module(module), name)())
 
 
@@ -149,6 +152,7 @@ def resolve_environment(spec: str) -> Environment:
                 where=f"--env {spec}",
                 expected=f"lab, or lab:PROFILE with one of {', '.join(LAB_PROFILES)}",
             )
+        require_extra(LAB)
         provider = import_module(PROVIDERS[LAB].partition(":")[0])
         return cast("Environment", provider.lab_environment(profile, name=f"{LAB}-{profile}"))
     path = Path(spec).expanduser()

@@ -13,6 +13,7 @@ from typing import Any
 
 from analysis.core.fleet import Capability, Fleet
 from analysis.core.verdict import Outcome
+from analysis.core.version import VERSION
 from analysis.diagnosis.contradictions import Contradiction
 from reporting.allure_results import describe_run
 from reporting.coverage import Row
@@ -77,6 +78,7 @@ def _data(report: Report) -> dict[str, Any]:
             "id": run.id,
             "start": run.started.isoformat(timespec="seconds"),
             "end": datetime.now(UTC).isoformat(timespec="seconds"),
+            "version": VERSION,
             "commit": _commit(Path(__file__).parents[1]),
             "exit": report.exit_code,
             "instrument_retries": instrument_retries(run),
@@ -155,6 +157,8 @@ def _row(row: Row, gate: Gate, plan: Sequence[EvidenceRecord]) -> dict[str, Any]
 
 def _commit(root: Path) -> str | None:
     """The commit of the suites, with "-dirty" behind it where files differ from it."""
+    if not (root / ".git").exists():  # an installed wheel may be inside an unrelated repository
+        return None
     command = ["git", "describe", "--always", "--abbrev=40", "--exclude=*", "--dirty"]
     try:
         found = subprocess.run(command, cwd=root, capture_output=True, text=True, timeout=5, check=True)

@@ -2,7 +2,9 @@
 # Sets everything up: system tools by apt, Python packages in .venv. Installs what is missing and nothing else, so that
 # a second run only looks.
 #
-#     tools/setup.sh [--dev]      --dev: also what checks and tests this project itself
+#     tools/setup.sh              everything that the suites and the lab need
+#     tools/setup.sh --dev        also the tools that check and test this project
+#     tools/setup.sh --env ENV    what verifying ENV needs: unless it is a lab, no apt, sudo or lab package
 #
 # PYTHON names the interpreter to build .venv with; by default the system's own when it is new enough, since the lab's
 # pods run under user ids that cannot read a home folder.
@@ -14,6 +16,8 @@ TOOLS='ip:iproute2 nft:nftables bird:bird2 birdc:bird2 ping:iputils-ping dnsmasq
        unshare:util-linux nsenter:util-linux setpriv:util-linux etcd:etcd-server etcdctl:etcd-client postgres:postgresql'
 REQUIREMENTS=requirements.txt
 [ "${1-}" = --dev ] && REQUIREMENTS="$REQUIREMENTS requirements-dev.txt"
+ENVIRONMENT=lab
+[ "${1-}" = --env ] && ENVIRONMENT=$2
 
 # The system tools are in the sbin folders, which an ordinary user's PATH lacks on Debian.
 PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin"
@@ -105,19 +109,63 @@ make_venv() {
     "$PYTHON_FOUND" -m venv --clear .venv
 }
 
+pip_install() {
+    .venv/bin/python -m pip install --quiet --disable-pip-version-check --no-input --use-pep517 "$@"
+}
+
 # A copy of each requirements file that was installed lies in .venv, so a look tells whether there is anything to do.
 install_requirements() {
     for file in $REQUIREMENTS; do
         if ! cmp -s "$file" ".venv/$file"; then
             say "installing $file (pip)"
-            .venv/bin/python -m pip install --quiet --disable-pip-version-check --no-input --use-pep517 -r "$file"
+            pip_install -r "$file"
             cp "$file" ".venv/$file"
         fi
     done
 }
 
+# The locked versions of everything but the extra `lab`.
+install_without_lab() {
+    if cmp -s requirements.txt .venv/requirements.txt || cmp -s requirements.txt .venv/without-lab.txt; then
+        return
+    fi
+    say "installing requirements.txt without the lab's packages (pip)"
+    .venv/bin/python -c 'import tomllib
+project = tomllib.load(open("pyproject.toml", "rb"))["project"]
+extras = project["optional-dependencies"]
+print(*project["dependencies"], *extras["aws"], *extras["capture"], sep="\n")' >.venv/without-lab.in
+    pip_install -c requirements.txt -r .venv/without-lab.in
+    cp requirements.txt .venv/without-lab.txt
+}
+
+# Runs the code of this clone from any directory.
+install_command() {
+    [ ! -x .venv/bin/meshproof ] || return 0
+    cat >.venv/bin/meshproof <<'END'
+#!/bin/sh
+bin=$(dirname "$(readlink -f "$0")")
+exec "$bin/python" -P -c 'import sys; sys.path.insert(0, sys.argv.pop(1)); import meshproof.__main__' "${bin%/*/*}" "$@"
+END
+    chmod +x .venv/bin/meshproof
+}
+
+needs_lab() {
+    case $ENVIRONMENT in
+    lab | lab:*) ;;
+    *) grep -Eqs "^[^#]*kind[\"']?: *[\"']?lab" "$ENVIRONMENT" ;;
+    esac
+}
+
 PYTHON_FOUND=
 has_venv || PYTHON_FOUND=$(find_python)
+
+if ! needs_lab; then
+    has_venv || make_venv
+    install_without_lab
+    install_command
+    exit
+fi
+
 well=true
 
 packages="$(missing_tools && missing_for_kubeadm) $(missing_venv)"
@@ -126,6 +174,7 @@ packages="$(missing_tools && missing_for_kubeadm) $(missing_venv)"
 
 if has_venv || make_venv; then
     install_requirements
+    install_command
 else
     well=false
 fi
@@ -140,9 +189,9 @@ if [ -n "$tools" ]; then
         say "Install with your package manager what Debian calls: $tools"
     fi
     say "None of them has to run as a service. Without the lab, clusters of your own can be verified:"
-    say "  .venv/bin/pytest suites/ -n auto --env FILE"
+    say "  make verify ENV=FILE"
 elif [ "$(uname -s)" != Linux ]; then
     say "the lab needs Linux, and this is $(uname -s): run it in a Linux virtual machine or container."
-    say "Clusters of your own can be verified from here: .venv/bin/pytest suites/ -n auto --env FILE"
+    say "Clusters of your own can be verified from here: make verify ENV=FILE"
 fi
 $well

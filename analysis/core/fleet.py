@@ -81,7 +81,7 @@ ENABLED_BY = {
     Capability.POLICY: "the policy section",
     Capability.CLOUD_NETWORK: "underlay.cloud_facts",
     Capability.NODE_PROBES: "probes.host_network",
-    Capability.PACKET_CAPTURE: "probes.capture",
+    Capability.PACKET_CAPTURE: "probes.capture (with the extra meshproof[capture])",
     Capability.EGRESS_TARGET: "the egress section",
     Capability.NODE_SHELL: "the ssh section",
     Capability.OUTSIDE: "the outside section",

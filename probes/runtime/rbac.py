@@ -47,7 +47,8 @@ def _object(kind: str, name: str, namespace: str | None) -> dict[str, Any]:
 
 def _policy_rules(rules: Iterable[Rule]) -> list[dict[str, list[str]]]:
     """Merge the resources that have the same API group, object name and verbs."""
-    verbs, resources = defaultdict(set), defaultdict(list)
+    verbs: dict[tuple[str, str, str | None], set[str]] = defaultdict(set)
+    resources: dict[tuple[str, str | None, frozenset[str]], list[str]] = defaultdict(list)
     for rule in rules:
         verbs[rule.group, rule.resource, rule.name].add(rule.verb)
     for (group, resource, name), allowed in verbs.items():

@@ -24,6 +24,7 @@ from analysis.core.plan import Cni
 from analysis.facts import Gap, Networks
 from provision.cloud.clients import ANSWERING, ask_cloud
 from provision.errors import ProvisionError
+from provision.extras import has_extra
 from provision.identity import (
     follow_each_other,
     identify,
@@ -144,7 +145,7 @@ def capabilities(environment: Environment) -> frozenset[Capability]:
     given = {
         Capability.FEDERATION: environment.cni.federation or environment.cni.kind is Cni.CILIUM_CLUSTERMESH,
         Capability.NODE_PROBES: environment.probes.host_network,
-        Capability.PACKET_CAPTURE: environment.probes.capture,
+        Capability.PACKET_CAPTURE: environment.probes.capture and has_extra("capture"),
         Capability.EGRESS_TARGET: environment.egress,
         Capability.OUTSIDE: environment.outside,
         Capability.NODE_SHELL: environment.ssh,
@@ -171,10 +172,14 @@ def cloud_courses(fleet: Fleet) -> dict[OutageMode, Prepare]:
     """The outages that the environment allows through its cloud's API."""
     if (account := fleet.cloud_account) is None:
         return {}
-    from provision.outages.aws import AwsOutages
-    from provision.outages.azure import AzureOutages
+    if account.cloud == "aws":
+        from provision.outages.aws import AwsOutages
 
-    courses = (AwsOutages if account.cloud == "aws" else AzureOutages)(fleet.plan, account.id).courses
+        courses = AwsOutages(fleet.plan, account.id).courses
+    else:
+        from provision.outages.azure import AzureOutages
+
+        courses = AzureOutages(fleet.plan, account.id).courses
     return {mode: courses[mode] for mode in account.outage_modes}
 
 

@@ -80,6 +80,7 @@ def test_the_report_has_the_promised_shape(project):
         "id",
         "start",
         "end",
+        "version",
         "commit",
         "exit",
         "instrument_retries",

@@ -5,9 +5,12 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import tomllib
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -80,6 +83,35 @@ def test_an_installation_that_failed_is_tried_again(checkout: Path) -> None:
     (checkout / "offline").unlink()
     code, calls = set_up(checkout)
     assert (code, len(calls)) == (0, 1)
+
+
+@pytest.mark.parametrize(
+    ("environment", "content", "lab"),
+    [("prod.yaml", "# kind: lab", False), ("prod.yaml", "provider: {kind: lab}", True), ("lab:kubeadm", "", True)],
+)
+def test_only_a_lab_installs_system_packages(checkout: Path, environment: str, content: str, lab: bool) -> None:
+    (checkout / "prod.yaml").write_text(content)
+    script = checkout / "tools/setup.sh"
+    script.write_text(script.read_text().replace("TOOLS='", "TOOLS='no-such-tool:its-package "))
+    (checkout / "bin").mkdir()
+    for name in ("bin/sudo", "bin/apt-get", "tools/install-packages.sh"):
+        (checkout / name).write_text("#!/bin/sh\ntouch privileged\n")
+        (checkout / name).chmod(0o755)
+    code, (call,) = set_up(checkout, "--env", environment)
+    assert (checkout / "privileged").exists() == call.endswith("-r requirements.txt") == bool(code) == lab
+    assert os.access(checkout / ".venv/bin/meshproof", os.X_OK)
+    assert set_up(checkout, "--env", environment)[1] == []
+
+
+@pytest.mark.parametrize(("lock", "omitted"), [("requirements.txt", {"dev", "docs"}), ("requirements-dev.txt", set())])
+def test_the_lock_satisfies_pyproject(lock: str, omitted: set[str]) -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    extras = [each for name, group in project["optional-dependencies"].items() if name not in omitted for each in group]
+    text = (ROOT / lock).read_text()
+    pins = dict(line.split()[0].split("==") for line in text.splitlines() if line[:1].isalnum())
+    for needed in map(Requirement, project["dependencies"] + extras):
+        assert needed.name == "meshproof" or pins[canonicalize_name(needed.name)] in needed.specifier, "run make lock"
+    assert "://" not in text
 
 
 def test_every_installed_package_is_pinned() -> None:

@@ -1,0 +1,89 @@
+"""The wheel works without extras, for an unprivileged user, outside the clone."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import venv
+from importlib.metadata import distribution, distributions
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+import yaml
+from hatchling.builders.wheel import WheelBuilder
+from packaging.requirements import Requirement
+
+from analysis.core.version import VERSION
+from meshproof import ROOT
+
+NOBODY = 65534
+
+
+def copy_dependencies(package, extras, site):
+    """Copy what the package declares, recursively, from this environment, so that no package index is needed."""
+    for needed in map(Requirement, package.requires or ()):
+        if needed.marker is None or any(needed.marker.evaluate({"extra": extra}) for extra in ("", *extras)):
+            found = distribution(needed.name)
+            assert found.version in needed.specifier, needed
+            for file in found.files:
+                if ".." not in file.parts and file.locate().exists() and not (site / file).exists():
+                    (site / file).parent.mkdir(parents=True, exist_ok=True)
+                    shutil.copy2(file.locate(), site / file)
+            copy_dependencies(found, needed.extras, site)
+
+
+@pytest.fixture
+def folder():
+    """A directory with the wheel installed in venv/. Other users cannot enter pytest's own tmp_path."""
+    with TemporaryDirectory() as name:
+        folder = Path(name)
+        (wheel,) = WheelBuilder(str(ROOT)).build(directory=name, versions=["standard"])
+        venv.create(folder / "venv", symlinks=True)
+        pip = [sys.executable, "-m", "pip", "--python", folder / "venv"]
+        subprocess.run([*pip, "install", "--quiet", "--no-index", "--no-deps", wheel], check=True)
+        (site,) = folder.glob("venv/lib/*/site-packages")
+        assert {path.name for path in site.iterdir()} == {"meshproof", f"meshproof-{VERSION}.dist-info"}
+        copy_dependencies(next(distributions(path=[str(site)])), (), site)
+        yield folder
+
+
+def test_validate_replay_and_attach(lab, folder):
+    described = yaml.safe_load(lab.folder.environment.read_text())
+    shutil.copy(lab.folder.path / described["kubeconfig"], folder / "kubeconfig")
+    described = {key: value for key, value in described.items() if key not in ("provider", "ssh", "outside")}
+    described |= {"kubeconfig": "kubeconfig", "probes": {"capture": True}}
+    (folder / "prod.yaml").write_text(yaml.safe_dump(described))
+    shutil.copy(ROOT / "environments/provision-aws.yaml", folder)
+    for name in ("conftest.py", "analysis.py"):
+        (folder / name).write_text("raise SystemExit('imported from the working directory')")
+    user = {"user": NOBODY, "group": NOBODY, "extra_groups": []} if os.geteuid() == 0 else {}
+    if user:
+        subprocess.run(["chown", "-hR", str(NOBODY), folder], check=True)
+    installed = set(folder.glob("venv/lib/*/site-packages/meshproof/**/*"))
+
+    def meshproof(line, code=0):
+        variables = {"PATH": str(folder / "venv/bin"), "HOME": str(folder)}
+        command = ["meshproof", *line.split()]
+        done = subprocess.run(command, cwd=folder, env=variables, capture_output=True, text=True, **user)
+        assert done.returncode == code, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    def verdicts(reports):
+        report = json.loads((folder / reports / "latest/compliance.json").read_text())
+        assert (report["run"]["version"], report["run"]["commit"]) == (VERSION, None)
+        return {row["id"]: row["verdict"] for row in report["requirements"] if row["tests"]}
+
+    assert "meshproof[capture]" in meshproof("validate prod.yaml")
+    assert "meshproof[aws]" in meshproof("plan provision-aws.yaml", 4)
+    assert "meshproof[lab]" in meshproof("lab list", 4)
+    assert "meshproof[lab]" in meshproof("run lab", 4)
+
+    wanted = dict.fromkeys(("NET-ADDR-003", "NET-POD-001", "MESH-CP-002"), "met")
+    selection = " ".join(f"--requirement {each}" for each in wanted)
+    meshproof(f"run prod.yaml -n 1 --record today {selection}")
+    assert verdicts("reports") == wanted
+    assert "meshproof[capture]" in meshproof(f"replay today --reports again {selection} --requirement NET-MTU-004", 11)
+    assert verdicts("again") == wanted | {"NET-MTU-004": "not-tested"}
+    assert set(folder.glob("venv/lib/*/site-packages/meshproof/**/*")) == installed
