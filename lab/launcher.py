@@ -347,7 +347,6 @@ def _write_environment(folder: LabFolder, topology: LabTopology) -> None:
             pods=topology.pods_per_node,
             timers=topology.timers,
             database=topology.database,
-            database_timers=topology.database_timers,
             policy_peers=topology.policy_peers,
         ),
         kubeconfig=folder.verifier_kubeconfig,

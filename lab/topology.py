@@ -33,7 +33,7 @@ from analysis.core.plan import (
 )
 from analysis.facts import COCKROACHDB, POSTGRESQL
 from analysis.formation.members import WORKLOADS_DATABASE
-from provision.lab_options import AWS_CALICO, AZURE_CILIUM, KUBEADM, DatabaseTimers, PolicyPeers, Timers
+from provision.lab_options import AWS_CALICO, AZURE_CILIUM, KUBEADM, PolicyPeers, Timers
 
 SIMULATED = (AWS_CALICO, AZURE_CILIUM)
 """The profiles whose Kubernetes is the lab's own. They need no privileges, and faults are planted in them."""
@@ -101,6 +101,9 @@ _PUBLIC_ADDRESSES = IPv4Network("198.18.0.0/16")
 _BULK_BYTES = 4 << 20
 _DNS_CHANGE = timedelta(seconds=10)
 """Names are kept for a fifth of the time that the published Corefiles keep them for, so changes are seen sooner."""
+
+_RTO = timedelta(seconds=40)
+"""Twice Patroni's TTL, which starts over if etcd has to elect a leader first."""
 
 _REJOIN = timedelta(seconds=90)
 """The lab's database is a few megabytes and its machine's own: a member that returns has nothing to fetch from far."""
@@ -209,7 +212,6 @@ class LabTopology:
         cloud: the one that it plays, AWS or AZURE.
         database: whether the database's pods run the database; else they do nothing but have names and addresses.
         engine: which one it is, or would be.
-        database_timers: how soon the stand-in replaces a lost primary.
         policy_peers: Calico: by what policy knows the pods of other clusters.
     """
 
@@ -222,7 +224,6 @@ class LabTopology:
     timers: Timers
     database: bool = False
     engine: str = POSTGRESQL
-    database_timers: DatabaseTimers = DatabaseTimers.FAST
     policy_peers: PolicyPeers = PolicyPeers.FEDERATION
 
     @property
@@ -276,7 +277,6 @@ class LabTopology:
             "timers": self.timers.value,
             "database": self.database,
             "engine": self.engine,
-            "database_timers": self.database_timers.value,
             "policy_peers": self.policy_peers.value,
         }
 
@@ -290,7 +290,7 @@ class LabTopology:
             encapsulation=Encapsulation.NONE if self.cni is Cni.NATIVE else Encapsulation.VXLAN,
             regions=tuple(region.plan for region in self.regions),
             services_routed=self.cni is not Cni.CILIUM_CLUSTERMESH,
-            budgets=Budgets(dns_change=_DNS_CHANGE, rejoin=_REJOIN),
+            budgets=Budgets(dns_change=_DNS_CHANGE, rejoin=_REJOIN, rto=_RTO),
             database=DatabasePlan(
                 engine=self.engine,
                 namespaces=tuple((region.name, region.name) for region in self.regions),
@@ -340,7 +340,6 @@ class TopologyBuilder(Protocol):
         timers: Timers = ...,
         database: bool = ...,
         engine: str = ...,
-        database_timers: DatabaseTimers = ...,
         policy_peers: PolicyPeers = ...,
     ) -> LabTopology:
         """See `aws_calico`."""
@@ -355,7 +354,6 @@ def aws_calico(
     timers: Timers = Timers.FAST,
     database: bool = False,
     engine: str = POSTGRESQL,
-    database_timers: DatabaseTimers = DatabaseTimers.FAST,
     policy_peers: PolicyPeers = PolicyPeers.FEDERATION,
 ) -> LabTopology:
     """The `aws-calico` profile.
@@ -368,7 +366,6 @@ def aws_calico(
         timers: which BGP timers to run with.
         database: whether the database is to run.
         engine: which database, COCKROACHDB or POSTGRESQL.
-        database_timers: how soon the stand-in replaces a lost primary.
         policy_peers: by what policy knows the pods of other clusters.
 
     Raises:
@@ -385,7 +382,6 @@ def aws_calico(
         timers=timers,
         database=database,
         engine=engine,
-        database_timers=database_timers,
         policy_peers=policy_peers,
     )
 
@@ -399,7 +395,6 @@ def azure_cilium(
     timers: Timers = Timers.FAST,
     database: bool = False,
     engine: str = POSTGRESQL,
-    database_timers: DatabaseTimers = DatabaseTimers.FAST,
     policy_peers: PolicyPeers = PolicyPeers.FEDERATION,
 ) -> LabTopology:
     """The `azure-cilium` profile. Its arguments have the same meaning as those of `aws_calico`.
@@ -424,7 +419,6 @@ def azure_cilium(
         timers=timers,
         database=database,
         engine=engine,
-        database_timers=database_timers,
     )
 
 
@@ -463,7 +457,6 @@ def topology_from_spec(spec: Mapping[str, Any]) -> LabTopology:
         timers=Timers(spec["timers"]),
         database=spec["database"],
         engine=spec["engine"],
-        database_timers=DatabaseTimers(spec["database_timers"]),
         policy_peers=PolicyPeers(spec["policy_peers"]),
     )
 

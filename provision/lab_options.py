@@ -25,16 +25,6 @@ class Timers(str, Enum):
     CALICO = "calico"
 
 
-class DatabaseTimers(str, Enum):
-    """How soon the stand-in's primary is replaced when it is lost."""
-
-    FAST = "fast"
-    """Within about twice its lease of 8 s: nobody should wait for a lab."""
-
-    SLOW = "slow"
-    """The shortest lease that newer Patroni allows (20 s): for machines too busy to renew one in time."""
-
-
 class PolicyPeers(str, Enum):
     """By what Calico's policy knows the pods of other clusters."""
 

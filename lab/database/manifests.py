@@ -102,15 +102,21 @@ def _pod_spec(
             "readinessProbe": _readiness("/health?ready=1"),
         }
     else:
-        _run_stand_in(spec, container, plan, images or standin.host_images())
+        _run_stand_in(spec, container, plan, region.name, images or standin.host_images())
     return spec
 
 
-def _run_stand_in(spec: dict[str, Any], container: dict[str, Any], plan: DatabasePlan, images: standin.Images) -> None:
+def _run_stand_in(
+    spec: dict[str, Any], container: dict[str, Any], plan: DatabasePlan, region: str, images: standin.Images
+) -> None:
     container |= {
         "image": images.member,
-        "env": [{"name": standin.CERTIFICATES_VARIABLE, "value": plan.certificate_folder}],
-        "readinessProbe": _readiness("/readiness"),
+        "env": [
+            {"name": standin.CERTIFICATES_VARIABLE, "value": plan.certificate_folder},
+            {"name": standin.ETCD_VARIABLE, "value": f"https://{dcs.member_host(plan, region)}:{dcs.CLIENT_PORT}"},
+        ],
+        # /readiness would fail on every standby during a failover; surviving CockroachDB nodes stay Ready.
+        "readinessProbe": _readiness("/health"),
     }
     container["volumeMounts"] += [
         {"name": "patroni", "mountPath": str(standin.CONFIGURATION.parent), "readOnly": True},
@@ -143,7 +149,6 @@ def _others(
         host=f"{plan.service}-0.{plan.service}.{namespace}.svc.cluster.local",
         store=f"{dcs.member_host(plan, region.name)}:{dcs.CLIENT_PORT}",
         folders=standin.folders(DATA_FOLDER, images.programs),
-        timers=topology.database_timers,
     )
     return [
         *published,

@@ -7,13 +7,9 @@ from typing import Any
 
 from analysis.core.plan import DatabasePlan
 from lab.database.certificates import SUPERUSER
-from provision.lab_options import DatabaseTimers
 
-_TIMERS = {
-    DatabaseTimers.FAST: {"ttl": 8, "loop_wait": 1, "retry_timeout": 3},
-    DatabaseTimers.SLOW: {"ttl": 20, "loop_wait": 1, "retry_timeout": 3},
-}
-"""Seconds: lease of the leader's key, from one look to the next, patience with the store."""
+_TIMERS = {"ttl": 20, "loop_wait": 1, "retry_timeout": 3}
+"""Seconds; each is the minimum that Patroni accepts. A failover takes at least the TTL of the leader key."""
 
 _SYSTEM_USER = "postgres"
 """Who the member's processes are, as its image's /etc/passwd has it."""
@@ -54,9 +50,7 @@ class Folders:
         return f"{self.private}/socket"
 
 
-def configuration(
-    plan: DatabasePlan, region: str, host: str, store: str, folders: Folders, timers: DatabaseTimers
-) -> dict[str, Any]:
+def configuration(plan: DatabasePlan, region: str, host: str, store: str, folders: Folders) -> dict[str, Any]:
     """The whole configuration, to be written as YAML.
 
     Args:
@@ -65,7 +59,6 @@ def configuration(
         host: the name by which the others reach it.
         store: host:port of the store's member in the same region. The member asks no other one.
         folders: where its files are.
-        timers: how soon a lost primary is replaced.
     """
     certificates, stores = folders.certificates, folders.store_certificates
     return {
@@ -79,6 +72,7 @@ def configuration(
             "keyfile": f"{certificates}/node.key",
             "cafile": f"{certificates}/ca.crt",
             "verify_client": "optional",
+            "thread_pool_size": 32,  # each connection that a TLS probe holds open takes a thread; the default is 5
         },
         "ctl": {
             "cacert": f"{certificates}/ca.crt",
@@ -95,7 +89,7 @@ def configuration(
             "key": f"{stores}/client.key",
         },
         "bootstrap": {
-            "dcs": _replication(timers),
+            "dcs": _replication(),
             "initdb": [
                 {"username": SUPERUSER},
                 {"auth": "reject"},
@@ -120,10 +114,10 @@ def configuration(
     }
 
 
-def _replication(timers: DatabaseTimers) -> dict[str, Any]:
+def _replication() -> dict[str, Any]:
     """What all members have in common: it is written to the store, once."""
     return {
-        **_TIMERS[timers],
+        **_TIMERS,
         "maximum_lag_on_failover": 1 << 20,
         # A primary that has ended is replaced, not waited for.
         "primary_start_timeout": 0,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from dataclasses import dataclass
 from functools import cache
@@ -11,7 +12,6 @@ from pathlib import Path, PurePosixPath
 
 from lab.database.patroni import Folders
 from lab.runtime.host import LabUnavailableError, etcd_program, postgresql_programs, version_in_words
-from lab.runtime.tls import CURVE
 
 MEMBER_IMAGE_NAME, STORE_IMAGE = "meshproof/postgresql-patroni", "quay.io/coreos/etcd"
 UID = 1000
@@ -22,7 +22,7 @@ STORE_CERTIFICATES = PurePosixPath("/etc/database-store")
 RUN = PurePosixPath("/run/cockroachdb")
 """A folder that goes with the pod, in memory."""
 
-CERTIFICATES_VARIABLE = "CERTIFICATES"
+CERTIFICATES_VARIABLE, ETCD_VARIABLE = "CERTIFICATES", "ETCD_URL"
 _PACKAGES = PurePosixPath("/opt/python")
 _PASSWD = Path(__file__).parent / "passwd"
 
@@ -64,7 +64,7 @@ def member_image() -> str:
 
 
 def version_of_member() -> str:
-    """What is in the member's image, in words: "PostgreSQL 15.18 with Patroni 3.1.2"."""
+    """What is in the member's image, in words: "PostgreSQL 15.18 with Patroni 4.1.5"."""
     return f"{version_in_words(postgresql_programs() / 'postgres')} with Patroni {version('patroni')}"
 
 
@@ -77,9 +77,11 @@ def entry_point(*, real_image: bool = False) -> tuple[str, ...]:
     has its own Python, and starts as root.
     """
     private = folders("").private
-    start = f"exec {_interpreter()} -S"
+    wait_for_etcd = shlex.quote(Path(__file__).with_name("wait_for_etcd.py").read_text())
+    start, python = "exec", f"{_interpreter()} -S"
     if real_image:
-        start = f"chown -R {UID} {private}\nexec setpriv --reuid={UID} --regid={UID} --clear-groups python3"
+        start = f"chown -R {UID} {private}\nexec setpriv --reuid={UID} --regid={UID} --clear-groups"
+        python = "python3"
     script = f"""\
 set -eu
 umask 077
@@ -88,49 +90,10 @@ cp -f "${CERTIFICATES_VARIABLE}"/* {private}/certificates
 cp -f {STORE_CERTIFICATES}/* {private}/store-certificates
 chmod -R u=rwX,go= {private}
 export HOME={private} PYTHONPATH={_PACKAGES} PYTHONDONTWRITEBYTECODE=1 PYTHONUNBUFFERED=1
-{start} -c '{_PATRONI}' {CONFIGURATION}
+{python} -c {wait_for_etcd} "${ETCD_VARIABLE}" {private}/store-certificates
+{start} {python} -m patroni {CONFIGURATION}
 """
     return ("sh", "-c", script)
-
-
-_PATRONI = f"""
-import functools, json, multiprocessing, ssl, sys, types, urllib.request, yaml
-yaml.safe_load = functools.partial(yaml.load, Loader=yaml.CSafeLoader)
-from patroni.__main__ import main
-from patroni.postgresql import Postgresql, postmaster
-from tenacity import retry, retry_if_exception_type, retry_if_result, stop_after_delay, wait_fixed
-def with_curve(*purpose, create=ssl.create_default_context, **trust):
-    context = create(*purpose, **trust)
-    context.set_ecdh_curve("{CURVE}")
-    return context
-ssl.create_default_context = with_curve
-etcd = yaml.safe_load(open(sys.argv[1]))["etcd3"]
-context = ssl.create_default_context(cafile=etcd["cacert"])
-context.load_cert_chain(etcd["cert"], etcd["key"])
-undecided = retry_if_result(lambda version: version in ("not_decided", "3.0.0"))
-patience = dict(wait=wait_fixed(0.1), stop=stop_after_delay(60), retry_error_callback=lambda state: None)
-@retry(retry=undecided | retry_if_exception_type(OSError), **patience)
-def version():
-    url = "https://%s/version" % etcd["hosts"][0]
-    with urllib.request.urlopen(url, timeout=1, context=context) as answer:
-        return json.load(answer)["etcdcluster"]
-version()
-Postgresql._get_gucs = functools.cache(Postgresql._get_gucs)
-forking = multiprocessing.get_context("fork")
-postmaster.multiprocessing = types.SimpleNamespace(get_context=lambda method: forking)
-main()
-"""
-"""Patroni, with some things seen to.
-
-It waits until the store's members have agreed on a version. As long as they have not they say that they are of 3.0, and
-Patroni, which asks once, would speak to them as to that for good.
-
-The rest is speed, of which all regions share one machine. It asks PostgreSQL for the names of its settings once: this
-Patroni starts a process for that with every setting that it looks up, forty for each start of PostgreSQL. It starts
-PostgreSQL from a fork, where it would start another Python first that imports all of Patroni (0.6 s of processor time).
-It reads its own long lists of settings with the parser that is written in C (0.15 s). And its API exchanges keys on the
-lab's curve, as PostgreSQL does by itself.
-"""
 
 
 def files() -> dict[str, Path]:

@@ -31,7 +31,7 @@ _DEBIAN = (
     *("containerd", "etcd-server", "catatonit", "openssh-server", "sudo", "mount", "procps", "kmod"),
     *("iproute2", "iptables", "nftables", "ipset", "conntrack", "ethtool", "iputils-ping", "python3"),
     f"postgresql-{POSTGRESQL}",
-    *(f"python3-{name}" for name in ("dateutil", "etcd", "psutil", "psycopg2", "tenacity", "yaml")),  # for Patroni
+    *(f"python3-{name}" for name in ("dateutil", "etcd", "psutil", "psycopg2", "yaml")),  # for Patroni
 )
 _CONDA = {
     f"kubernetes-client-{KUBERNETES}-h6950dcc_0.conda": (
@@ -116,7 +116,7 @@ def _build(root: Path, progress: Progress) -> None:
             (draft / folder).mkdir(parents=True, exist_ok=True)
             for program in programs:
                 next(file for file in conda.rglob(program) if file.is_file()).rename(draft / folder / program)
-        # Debian's Patroni is too new for the lab's short leases; ours is pure Python.
+        # The same Patroni as in the other labs; it is pure Python.
         shutil.copytree(str(distribution("patroni").locate_file("patroni")), draft / "opt/python/patroni")
         finish = "/usr/bin/python3 -m compileall -q /opt/python && /usr/bin/chmod -R a+rX /opt /usr/local/bin"
         subprocess.run(["chroot", draft, "/bin/sh", "-c", finish], env={"PATH": search_path()}, check=True)

@@ -26,7 +26,6 @@ from provision.lab_options import (
     COREDNS_VARIABLE,
     DEFAULT_LAB_PROFILE,
     IMAGES_VARIABLE,
-    DatabaseTimers,
     PolicyPeers,
     Timers,
 )
@@ -60,12 +59,6 @@ def lab() -> None:
     help="BGP hold time: 3 s, or Calico's 240 s (aws-calico only).",
 )
 @click.option("--database", is_flag=True, help="Run the database instead of placeholder pods.")
-@click.option(
-    "--database-timers",
-    type=click.Choice(["fast", "slow"]),
-    default="fast",
-    help="PostgreSQL failover timers; use slow on a busy machine.",
-)
 @click.option(
     "--policy-peers",
     type=click.Choice(["federation", "network-sets"]),
@@ -188,7 +181,6 @@ def _topology(spec: str, name: str, options: dict[str, Any]) -> LabTopology:
             name,
             engine=database_engine(profile),
             timers=Timers(options["timers"]),
-            database_timers=DatabaseTimers(options["database_timers"]),
             policy_peers=PolicyPeers(options["policy_peers"]),
             **{key: options[key] for key in ("regions", "nodes", "pods", "database") if options[key] is not None},
         )

@@ -285,7 +285,6 @@ def _topology(environment: Environment, settings: LabSettings, *, database: bool
             timers=settings.timers,
             database=settings.database or database,
             engine=environment.database.engine if environment.database else POSTGRESQL,
-            database_timers=settings.database_timers,
             policy_peers=settings.policy_peers,
         )
     except ValueError as error:

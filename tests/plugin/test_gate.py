@@ -113,7 +113,7 @@ def test_a_missing_permission_or_section_is_not_tested(project):
     declare(project)
     denied = 'Finding("Secrets", "", str(ApiError("east", "GET /secrets", 403, "forbidden")))'
     project.suite(
-        "from probes.runtime.errors import ApiError"
+        "from kube.errors import ApiError"
         + MET
         + check("NET-ADDR-002", f'conclude(expected="", examined=1, gaps=[{denied}])')
         + check("NET-ADDR-003", "unclear()", mark='may_need("node-shell")')

@@ -22,7 +22,7 @@ from provision.environment.values import (
     Whole,
     Word,
 )
-from provision.lab_options import DatabaseTimers, PolicyPeers, Timers
+from provision.lab_options import PolicyPeers, Timers
 
 
 class AttachSettings(Section):
@@ -45,9 +45,6 @@ class LabSettings(Section):
     database: StrictBool = Field(
         default=False,
         description="whether the database of a lab that is brought up runs; without it, it runs when a check needs it",
-    )
-    database_timers: DatabaseTimers = Field(
-        default=DatabaseTimers.FAST, description="how soon the stand-in for CockroachDB replaces a lost primary"
     )
     policy_peers: PolicyPeers = Field(
         default=PolicyPeers.FEDERATION,

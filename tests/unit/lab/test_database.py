@@ -2,12 +2,12 @@
 
 import pytest
 import yaml
+from patroni.config import Config
 
 from analysis.core.plan import DatabasePlan
 from analysis.facts import COCKROACHDB, POSTGRESQL
 from lab import database
 from lab.topology import aws_calico, azure_cilium
-from provision.lab_options import DatabaseTimers
 
 PAUSE = "pause"
 LAB = aws_calico("unit")
@@ -97,13 +97,12 @@ def test_the_stand_in_acknowledges_nothing_that_one_other_member_has_not():
     assert replication["synchronous_node_count"] == 1
 
 
-@pytest.mark.parametrize(("timers", "lease"), [(DatabaseTimers.FAST, 8), (DatabaseTimers.SLOW, 20)])
-def test_a_lost_primary_is_replaced_as_soon_as_was_asked(timers, lease):
-    lab = aws_calico("unit", database=True, database_timers=timers)
-    (region, *_) = lab.regions
-    objects = database.objects(lab, region, lab.plan.database, PAUSE)
-    member = yaml.safe_load(of(objects, "ConfigMap")["cockroachdb"]["data"]["patroni.yaml"])
-    assert member["bootstrap"]["dcs"]["ttl"] == lease
+def test_patroni_keeps_the_timers_and_they_fit_the_rto_budget(tmp_path):
+    (path := tmp_path / "patroni.yaml").write_text(yaml.safe_dump(patroni()))
+    effective, wanted = Config(str(path)), patroni()["bootstrap"]["dcs"]
+    effective.set_dynamic_configuration(dict(wanted))
+    assert all(effective[name] == wanted[name] for name in ("ttl", "loop_wait", "retry_timeout"))
+    assert 2 * effective["ttl"] <= aws_calico("unit", database=True).plan.budgets.rto.total_seconds()
 
 
 @pytest.mark.parametrize("engine", [POSTGRESQL, COCKROACHDB])

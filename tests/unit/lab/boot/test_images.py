@@ -119,7 +119,7 @@ def test_the_stand_in_brings_its_packages_and_a_user_of_its_own_and_gives_way_to
     assert {"/opt/python", "/etc/passwd"} == set(container_programs(image))
     setting_up, in_its_place = container_argv(image)[-1].split("\nexec ")
     assert "cp -f" in setting_up
-    assert "from patroni.__main__ import main" in in_its_place
+    assert " -m patroni " in in_its_place
     assert in_its_place.strip().endswith("/etc/patroni/patroni.yaml")
 
 

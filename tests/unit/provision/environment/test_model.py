@@ -51,7 +51,7 @@ def test_the_aws_sample_is_the_published_environment() -> None:
     assert plan.services_routed
     assert plan.regions == published.regions
     # The lab's caches are short and its database is small, so that nobody waits for them; its routes have no grace.
-    mine = {name: getattr(plan.budgets, name) for name in ("dns_change", "rejoin", "stall")}
+    mine = {name: getattr(plan.budgets, name) for name in ("dns_change", "rejoin", "rto", "stall")}
     assert plan.budgets == replace(published.budgets, **mine)
     assert plan.database is not None
     assert published.database is not None
