@@ -21,8 +21,8 @@ from storage.run_folder import Run
 
 if TYPE_CHECKING:
     from probes.database.interface import Database
-    from probes.runtime.deploy import ProbeSet
     from probes.runtime.mesh import Mesh
+    from probes.runtime.probe_pods import ProbeSet
 
 WHOLE_WITHIN = timedelta(seconds=60)
 """For a database that was started with its environment, and is not waited for by whoever does not need it."""

@@ -17,11 +17,13 @@ from analysis.core.fleet import Capability, Fleet
 from analysis.diagnosis.partition import Cuts
 from analysis.facts import Networks
 from gathering import database_readiness
+from probes.runtime.probe_pods import ProbeSet
 from provision.errors import ProvisionError
 from provision.outages import OutageError
 from provision.outages.journal import Journal, journal_of, run_journal, run_journals
 from provision.outages.probe_pods import ProbePods
-from provision.provider import Progress, Provider, allow_disruption, provider_for
+from provision.progress import Progress
+from provision.provider import Provider, allow_disruption, provider_for
 from storage.facts import facts_file, read_facts
 from storage.files import write_json, write_text
 from storage.run_folder import Run
@@ -29,7 +31,6 @@ from storage.selection import read_selection
 from storage.serialization import from_json, to_json
 
 if TYPE_CHECKING:
-    from probes.runtime.deploy import ProbeSet
     from probes.runtime.mesh import Mesh
     from provision.environment.model import Environment
 
@@ -149,8 +150,6 @@ class LiveSource:
 
     def probe_set(self, run: Run) -> ProbeSet:
         """The probe pods that the controller placed."""
-        from probes.runtime.deploy import ProbeSet
-
         return from_json(ProbeSet, run.probes.read_text(encoding="utf-8"))
 
     def _place_probes(self, run: Run, fleet: Fleet, progress: Progress, environment_ready: Future[None]) -> None:

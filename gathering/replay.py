@@ -11,7 +11,7 @@ from analysis.core.errors import RequirementInconclusive
 from analysis.core.fleet import Fleet
 from analysis.diagnosis.partition import Cuts
 from gathering.source import Source
-from provision.provider import Progress
+from provision.progress import Progress
 from storage.facts import RECORDED, facts_file
 from storage.files import write_text
 from storage.manifest import Provenance, verify_manifest, write_manifest

@@ -7,7 +7,7 @@ from typing import Protocol
 
 from analysis.core.fleet import Fleet
 from analysis.diagnosis.partition import Cuts
-from provision.provider import Progress
+from provision.progress import Progress
 from storage.run_folder import Run
 
 

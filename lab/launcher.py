@@ -52,7 +52,7 @@ from provision.lab_options import COREDNS_VARIABLE, KUBEADM
 from provision.process import Process
 
 if TYPE_CHECKING:
-    from provision.provider import Progress
+    from provision.progress import Progress
 
 START_DEADLINE = timedelta(minutes=15)
 """More than the lab gives itself: it knows better what is missing."""

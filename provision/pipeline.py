@@ -14,7 +14,7 @@ from analysis.core.fleet import ClusterHandle
 from analysis.core.plan import Cni
 from provision.addons.stage import check_addons, check_node_counts, install_addons, required_tools, with_database_access
 from provision.bootstrap.cluster import bootstrap, validate
-from provision.bootstrap.spec import ClusterSpec, Host
+from provision.cluster_spec import ClusterSpec, Host
 from provision.environment.sections.outages import CloudOutageSettings
 from provision.environment.sections.provider import (
     AttachSettings,
@@ -33,7 +33,7 @@ from provision.steps import StepRunner
 
 if TYPE_CHECKING:
     from provision.environment.model import Environment
-    from provision.provider import Progress
+    from provision.progress import Progress
 
 INFRASTRUCTURE, BOOTSTRAP, ADDONS = STAGES
 

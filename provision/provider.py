@@ -13,6 +13,7 @@ from analysis.core.suggestions import did_you_mean
 from provision.errors import EnvironmentSpecError, ProvisionError
 from provision.extras import require_extra
 from provision.lab_options import DEFAULT_LAB_PROFILE, LAB_PROFILES
+from provision.progress import Progress
 
 if TYPE_CHECKING:
     from analysis.facts import Networks
@@ -30,20 +31,6 @@ PROVIDERS = {
 }
 """Provider kind -> "module:class". Imported only when an environment asks for it: a run on one provider must not
 pay for, or depend on, what the others import."""
-
-
-class Progress(Protocol):
-    """Tells a person what is going on during anything that takes longer than two seconds."""
-
-    def stage(self, text: str) -> None:
-        """A new stage has begun; `text` is a few words without a full stop ("BGP sessions")."""
-
-
-class NoProgress:
-    """Says nothing: for output that is not a terminal, and for tests."""
-
-    def stage(self, text: str) -> None:
-        """Stay quiet."""
 
 
 class Provider(Protocol):

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 from provision.errors import CompoundError, ProvisionError
 
 if TYPE_CHECKING:
-    from provision.provider import Progress
+    from provision.progress import Progress
 
 T = TypeVar("T")
 

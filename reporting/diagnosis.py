@@ -6,6 +6,7 @@ from typing import Any, TypeVar
 
 from analysis.core.fleet import Fleet
 from analysis.diagnosis.contradictions import Contradiction, Observed, find_contradictions
+from analysis.diagnosis.policy_disagreements import find_disagreements
 from analysis.facts import (
     Addressing,
     Enforcement,
@@ -16,7 +17,6 @@ from analysis.facts import (
     ReachabilityMatrix,
     Routing,
 )
-from analysis.policy.judges.disagreement import find_disagreements
 from analysis.routing.expected import is_reflector, planned_nodes
 from reporting.coverage import Ledger
 from storage.facts import facts_file, read_facts

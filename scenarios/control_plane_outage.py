@@ -15,8 +15,8 @@ from provision.outages.replicas import deployment_away
 
 if TYPE_CHECKING:
     from kube.cluster import Cluster
-    from probes.runtime.deploy import ProbePod
     from probes.runtime.mesh import Mesh
+    from probes.runtime.probe_pods import ProbePod
     from scenarios.pod_churn import Look
 
 T = TypeVar("T")

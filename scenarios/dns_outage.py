@@ -20,8 +20,8 @@ from provision.outages.replicas import deployment_away
 
 if TYPE_CHECKING:
     from kube.cluster import Cluster, KubeObject
-    from probes.runtime.deploy import ProbePod
     from probes.runtime.mesh import Mesh
+    from probes.runtime.probe_pods import ProbePod
     from scenarios.pod_churn import Look
 
 BACK_WITHIN = timedelta(seconds=120)

@@ -8,8 +8,8 @@ from analysis.core.formatting import count
 
 if TYPE_CHECKING:
     from kube.cluster import Cluster
-    from probes.runtime.deploy import ProbePod, ProbeSet
     from probes.runtime.mesh import Mesh
+    from probes.runtime.probe_pods import ProbePod, ProbeSet
     from scenarios.pod_churn import Churn, Look
 
 

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 from provision.outages.cordon import node_cordoned
 
 if TYPE_CHECKING:
-    from probes.runtime.deploy import ProbePod
     from probes.runtime.mesh import Mesh
+    from probes.runtime.probe_pods import ProbePod
     from scenarios.pod_churn import Churn
 
 CONDITIONS = "node.kubernetes.io/"

@@ -15,8 +15,8 @@ from probes.runtime.polling import poll
 if TYPE_CHECKING:
     from analysis.core.fleet import Outpost
     from kube.cluster import Cluster
-    from probes.runtime.deploy import ProbePod, ProbeSet
     from probes.runtime.mesh import Mesh
+    from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 PING_TIMEOUT_S = 1.0
 TRIES = 2

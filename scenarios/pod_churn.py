@@ -21,10 +21,10 @@ from analysis.facts import Addressing, Gap
 from analysis.routing.convergence import Change, History, Noticed, Sample, timeline
 from kube.labels import churn_prefix
 from probes.runtime.polling import poll
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 if TYPE_CHECKING:
     from kube.cluster import Cluster
-    from probes.runtime.deploy import ProbePod, ProbeSet
     from probes.runtime.mesh import Mesh
     from storage.evidence import Evidence
 
@@ -117,7 +117,7 @@ class Churn:
 
         self._number += 1
         name = deploy.pod_name(self.run, node, f"c{self._number}")
-        pod = deploy.ProbePod(region, node, self._standing.namespace, name, on_host=False)
+        pod = ProbePod(region, node, self._standing.namespace, name, on_host=False)
         manifest = deploy.pod_manifest(self._mesh.fleet, pod, self.run, self._standing.expires)
         if address is not None:
             manifest["metadata"]["annotations"][CHOSEN_ADDRESS] = json.dumps([str(address)])
@@ -308,8 +308,8 @@ class Churn:
             ProbeError: there is none, the API refused, or no other one runs when the time is over.
         """
         from kube.errors import DeadlineExceeded, PodGone
-        from probes.observers.calico.api import calico_node_pods
         from probes.observers.cilium.api import cilium_pods
+        from probes.runtime.calico_api import calico_node_pods
 
         cluster, list_agents = self._mesh.cluster(region), self._of_cni(calico_node_pods, cilium_pods)
 

@@ -27,10 +27,11 @@ from lab.runtime.stages import Stage  # noqa: E402
 from lab.topology import TOPOLOGIES  # noqa: E402
 from probes.observers import observe  # noqa: E402
 from probes.runtime.agent_client import Operation, column, run_agent  # noqa: E402
-from probes.runtime.deploy import ProbePod, ProbeSet, deploy  # noqa: E402
+from probes.runtime.deploy import deploy  # noqa: E402
 from probes.runtime.mesh import Mesh  # noqa: E402
+from probes.runtime.probe_pods import ProbePod, ProbeSet  # noqa: E402
 from provision.environment.file import load_environment  # noqa: E402
-from provision.provider import NoProgress  # noqa: E402
+from provision.progress import NoProgress  # noqa: E402
 from provision.providers.lab import LabProvider  # noqa: E402
 from storage.facts import facts_file, write_facts  # noqa: E402
 from storage.serialization import to_json  # noqa: E402

@@ -47,7 +47,7 @@ from lab.faults.model import Fault, FaultError, Planted  # noqa: E402
 from lab.faults.steps.database_client import missing_of_database  # noqa: E402
 from lab.runtime.stages import Stage  # noqa: E402
 from lab.topology import TOPOLOGIES  # noqa: E402
-from provision.provider import NoProgress  # noqa: E402
+from provision.progress import NoProgress  # noqa: E402
 from tools.calm import left_out  # noqa: E402
 from tools.proof import Catalogues, Kind, Past, Record, Trial, read, revision_of  # noqa: E402
 from tools.suite_server import SuiteServer, SuitesTimeoutError  # noqa: E402

@@ -8,11 +8,12 @@ from ipaddress import IPv4Address, IPv4Network
 from itertools import combinations
 
 from analysis.core.cidr import ADDRESS_BITS, PrefixTable, overlaps
-from analysis.core.formatting import count, gap_findings, listed, qualified, unseen_regions
+from analysis.core.formatting import count, listed, qualified, unseen_regions
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni, Plan, RegionPlan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Addressing, Block, Inventory, MeshConfiguration, Network, Networks, Node, Pool
+from analysis.facts.findings import gap_findings
 from analysis.routing.expected import is_reflector
 
 SERVICE_ZONE = ".svc."

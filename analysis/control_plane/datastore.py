@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 
-from analysis.core.formatting import count, file_first, gap_findings, listed, qualified, unseen_regions
-from analysis.core.plan import Plan
+from analysis.core.formatting import count, file_first, listed, qualified, unseen_regions
+from analysis.core.plan import Plan, mesh_name, regions_by_mesh_name
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import Access, AccessTrial, Credential, Federation, Inventory, Node, StoreCertificate
-from analysis.routing.expected import mesh_name, planned_nodes, regions_by_mesh_name
+from analysis.facts.findings import gap_findings
+from analysis.routing.expected import planned_nodes
 
 _NO_EMBEDDED_ETCD = "the design has no k3s with embedded etcd (embedded_etcd)"
 ETCD_ROLE = "node-role.kubernetes.io/etcd"

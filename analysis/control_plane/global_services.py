@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable
 
-from analysis.core.formatting import count, gap_findings, listed, unseen_regions
-from analysis.core.plan import Plan
+from analysis.core.formatting import count, listed, unseen_regions
+from analysis.core.plan import Plan, mesh_name, regions_by_mesh_name
 from analysis.core.verdict import Finding, Verdict, conclude, not_tested
 from analysis.facts import BalanceTrial, Federation, RemoteCluster
-from analysis.routing.expected import mesh_name, regions_by_mesh_name
+from analysis.facts.findings import gap_findings
 
 NOBODY = "no cluster that is known"
 """Where backends are that no cluster has, such as pods that are gone."""

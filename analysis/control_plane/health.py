@@ -6,11 +6,12 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 
-from analysis.core.formatting import file_first, gap_findings, listed, name_nodes, node_gap, qualified, unseen_regions
+from analysis.core.formatting import file_first, listed, qualified, unseen_regions
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni, Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Component, Components, Datapath, Inventory, Pod
+from analysis.facts.findings import gap_findings, name_nodes, node_gap
 from analysis.routing.expected import planned_nodes
 
 MOST_MINORS_APART = 1

@@ -5,23 +5,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 
-from analysis.core.formatting import (
-    OUTCOME_WORDS,
-    NodeKey,
-    count,
-    gap_findings,
-    listed,
-    name_nodes,
-    node_gap,
-    qualified,
-    together,
-    unseen_regions,
-)
-from analysis.core.plan import Plan, RegionPlan
+from analysis.core.formatting import NodeKey, count, listed, qualified, together, unseen_regions
+from analysis.core.plan import Plan, RegionPlan, mesh_name, regions_by_mesh_name
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Components, Federation, Inventory, Node, ProbeOutcome, RemoteCluster, RemoteSetting, Service
-from analysis.routing.expected import mesh_name, planned_nodes, regions_by_mesh_name
+from analysis.facts.findings import OUTCOME_WORDS, gap_findings, name_nodes, node_gap
+from analysis.routing.expected import planned_nodes
 
 STORE = "clustermesh-apiserver"
 """Name of the Deployment that serves a cluster's store to the others, and of its Service."""

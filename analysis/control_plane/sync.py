@@ -6,12 +6,13 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Network
 
-from analysis.core.formatting import NodeKey, gap_findings, listed, name_nodes, node_gap, qualified, together
-from analysis.core.plan import Plan, RegionPlan
+from analysis.core.formatting import NodeKey, listed, qualified, together
+from analysis.core.plan import Plan, RegionPlan, mesh_name, regions_by_mesh_name
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Addressing, Federation, Inventory, KnownNode, Node
-from analysis.routing.expected import mesh_name, planned_nodes, regions_by_mesh_name
+from analysis.facts.findings import gap_findings, name_nodes, node_gap
+from analysis.routing.expected import planned_nodes
 
 _MISNAMED = "a cluster bears another name than the plan gives it, or another cluster's"
 _LEFT = "the node was removed, and the agent was not told"

@@ -3,22 +3,15 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Hashable, Iterable, Mapping
+from collections.abc import Collection, Hashable, Iterable
 from typing import TypeAlias, TypeVar
 
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding
-from analysis.facts import Endpoint, Gap, Inventory, Node, ProbeOutcome
 
 NodeKey: TypeAlias = tuple[str, str]
 """A node of the mesh: its region and its name. Names alone may occur twice, which is itself a fault."""
 
-OUTCOME_WORDS = {
-    ProbeOutcome.DROPPED: "no answer",
-    ProbeOutcome.REFUSED: "refused",
-    ProbeOutcome.PROHIBITED: "prohibited",
-}
-"""What a reader is told of a probe that did not come through."""
 
 FEW = 2
 """So many that are left out are named, rather than the many that are not."""
@@ -45,11 +38,6 @@ def listed(items: Iterable[object], limit: int = 3) -> str:
     if rest:
         return f"{', '.join(shown)} and {rest} more"
     return " and ".join(filter(None, [", ".join(shown[:-1]), *shown[-1:]]))
-
-
-def name_nodes(nodes: Collection[NodeKey], inventory: Inventory) -> str:
-    """The nodes in words: "all 4 nodes of us-east-1", or their names where it is not all of a region."""
-    return name_members(nodes, ((node.region, node.name) for node in inventory.nodes), "nodes")
 
 
 def name_members(members: Collection[NodeKey], everyone: Iterable[NodeKey], noun: str) -> str:
@@ -91,29 +79,6 @@ def together(deviations: Iterable[tuple[Place, Thing]]) -> list[tuple[frozenset[
     return sorted(things.items(), key=lambda group: -len(group[0]) * len(group[1]))
 
 
-def gap_findings(gaps: Iterable[Gap], *parts: str) -> list[Finding]:
-    """What could not be observed, as findings of an inconclusive verdict.
-
-    Args:
-        gaps: of a family of facts.
-        parts: the fields of the family that the verdict rests on; all of them, where none is named.
-    """
-    concerning = (gap for gap in gaps if gap.concerns(*parts))
-    return [
-        Finding(": ".join(filter(None, (gap.region, gap.subject))), "to be observed", gap.error) for gap in concerning
-    ]
-
-
-def node_gap(node: Node, what: str, gaps: Iterable[Gap]) -> Finding:
-    """The finding that nothing is known of a node, with the instrument's reason where there is one."""
-    reasons: Mapping[bool, list[str]] = {
-        True: [gap.error for gap in gaps if node.name in gap.subject],
-        False: [gap.error for gap in gaps if gap.region == node.region and node.name not in gap.subject],
-    }
-    reason = next(iter(reasons[True] or reasons[False]), "nothing was observed")
-    return Finding(qualified((node.region, node.name)), f"{what} to be observed", reason)
-
-
 def unseen_regions(plan: Plan, seen: Iterable[str], what: str) -> list[Finding]:
     """A finding for each planned region of which nothing was observed; `what` should have been ("its pools")."""
     known = set(seen)
@@ -128,12 +93,6 @@ def qualified(member: NodeKey) -> str:
     """A node's or a pod's name with its region, which is left out where the name tells it already."""
     region, name = member
     return name if name.startswith(region) else f"{region}/{name}"
-
-
-def place(endpoint: Endpoint) -> str:
-    """Where a probe starts or ends: "pod on us-east-1-node-2 (192.168.0.130)"."""
-    node = qualified((endpoint.region, endpoint.node))
-    return f"{'node' if endpoint.on_host else 'pod'} on {node} ({endpoint.address})"
 
 
 def megabytes(number: int) -> str:

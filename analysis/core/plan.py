@@ -348,3 +348,13 @@ class Plan:
     def ordered_pairs(self) -> tuple[tuple[RegionPlan, RegionPlan], ...]:
         """Every (from, to) pair of distinct regions: six for three regions."""
         return tuple((a, b) for a in self.regions for b in self.regions if a is not b)
+
+
+def mesh_name(region: RegionPlan) -> str:
+    """The name that the other clusters know a cluster by: its own in the mesh, else its region's."""
+    return region.cluster_name or region.name
+
+
+def regions_by_mesh_name(plan: Plan) -> dict[str, RegionPlan]:
+    """Every region by the name that the other clusters know its cluster by."""
+    return {mesh_name(region): region for region in plan.regions}

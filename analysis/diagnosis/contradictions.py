@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 
 from analysis.core.cidr import PrefixTable
 from analysis.core.formatting import NodeKey, count, listed, qualified
-from analysis.core.plan import Plan, RegionPlan
+from analysis.core.plan import Plan, RegionPlan, mesh_name
 from analysis.diagnosis.partition import crossings
 from analysis.facts import (
     Addressing,
@@ -26,7 +26,7 @@ from analysis.facts import (
     ReachabilityMatrix,
     Routing,
 )
-from analysis.routing.expected import RemoteBlock, mesh_name, remote_blocks
+from analysis.routing.expected import RemoteBlock, remote_blocks
 
 NAMED_NODE_PAIRS = 3
 

@@ -8,7 +8,7 @@ from graphlib import CycleError, TopologicalSorter
 from ipaddress import IPv4Address
 
 from analysis.core.cache import once
-from analysis.core.formatting import count, file_first, gap_findings, listed
+from analysis.core.formatting import count, file_first, listed
 from analysis.core.plan import Plan, RegionPlan
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude
@@ -25,6 +25,7 @@ from analysis.dns.coredns import (
 )
 from analysis.dns.coredns_plugins import parse_version
 from analysis.facts import Dns, DnsAnswer, DnsEntrance, ProbeOutcome, ProbeProtocol
+from analysis.facts.findings import gap_findings
 from analysis.parsers.corefile import Corefile
 
 CLUSTER_DOMAIN = "cluster.local"

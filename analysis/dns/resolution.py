@@ -7,11 +7,12 @@ from collections.abc import Iterable, Iterator, Mapping
 from datetime import timedelta
 from ipaddress import IPv4Address
 
-from analysis.core.formatting import count, file_first, gap_findings, listed
+from analysis.core.formatting import count, file_first, listed
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.dns.config import ANSWERED, SERVICE_DOMAIN, namespace_of, told, zone_of
 from analysis.facts import DatabaseMember, Dns, DnsAnswer, ProbeOutcome, ProbeProtocol, Purpose, Underlay
+from analysis.facts.findings import gap_findings
 from analysis.formation.members import database_of
 from analysis.underlay.nodes import known_to_the_internet
 

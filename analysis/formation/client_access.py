@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from analysis.core.formatting import gap_findings, megabytes
+from analysis.core.formatting import megabytes
 from analysis.core.layer import Layer
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Database, Gateway
+from analysis.facts.findings import gap_findings
 from analysis.formation.members import database_of, host_of, planned_members, untold
 
 OK = 200

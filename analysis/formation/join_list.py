@@ -8,11 +8,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import PurePosixPath
 
-from analysis.core.formatting import count, file_first, gap_findings, listed
+from analysis.core.formatting import count, file_first, listed
 from analysis.core.plan import Plan
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import Database, StatefulSet, Workloads
+from analysis.facts.findings import gap_findings
 from analysis.formation.members import Member, database_of, is_stand_in, lacking, planned_members, untold
 from analysis.parsers.shell import commands
 

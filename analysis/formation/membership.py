@@ -6,11 +6,12 @@ from collections import Counter, defaultdict
 from dataclasses import replace
 from itertools import permutations
 
-from analysis.core.formatting import count, file_first, gap_findings, listed
+from analysis.core.formatting import count, file_first, listed
 from analysis.core.plan import Plan
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable, not_tested
 from analysis.facts import Database, DatabaseNode, NodeRole, Workloads
+from analysis.facts.findings import gap_findings
 from analysis.formation.members import (
     called,
     current_nodes,

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from analysis.core.formatting import file_first, gap_findings
+from analysis.core.formatting import file_first
 from analysis.core.plan import Plan
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Workloads
+from analysis.facts.findings import gap_findings
 from analysis.formation.members import database_of
 
 SERVICE_ACCOUNT = "ServiceAccount"

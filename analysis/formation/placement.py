@@ -11,10 +11,11 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from analysis.core.formatting import count, file_first, gap_findings, listed
+from analysis.core.formatting import count, file_first, listed
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import Database, Placement, SurvivalGoal, ZoneConfiguration
+from analysis.facts.findings import gap_findings
 from analysis.formation.members import WORKLOADS_DATABASE, database_of, has_primary, is_stand_in, lacking
 from analysis.formation.zone_config import narrowed_by
 

@@ -8,10 +8,11 @@ from dataclasses import replace
 from math import ceil
 from typing import Protocol, TypeVar
 
-from analysis.core.formatting import count, gap_findings, listed
+from analysis.core.formatting import count, listed
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import DisruptionBudget, NodeRoom, VolumeClaim, Workloads
+from analysis.facts.findings import gap_findings
 from analysis.formation.join_list import store_volumes
 from analysis.formation.members import database_of, planned_members, untold
 

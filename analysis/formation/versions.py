@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 
-from analysis.core.formatting import gap_findings, listed
+from analysis.core.formatting import listed
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Database, DatabaseNode, Workloads
+from analysis.facts.findings import gap_findings
 from analysis.formation.members import called, current_nodes
 from analysis.parsers.images import image_digest, image_tag
 

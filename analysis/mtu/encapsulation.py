@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import IPv4Address
 
-from analysis.core.formatting import NodeKey, file_first, gap_findings, listed, name_nodes, qualified, together
+from analysis.core.formatting import NodeKey, file_first, listed, qualified, together
 from analysis.core.plan import Encapsulation, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable, not_tested
 from analysis.facts import (
@@ -27,6 +27,7 @@ from analysis.facts import (
     TunnelEnd,
     Underlay,
 )
+from analysis.facts.findings import gap_findings, name_nodes
 from analysis.underlay.nodes import known_to_the_internet
 
 PROTOCOLS = {Encapsulation.IPIP: 4, Encapsulation.VXLAN: 17, Encapsulation.GENEVE: 17}

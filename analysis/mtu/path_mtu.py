@@ -9,17 +9,7 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from analysis.control_plane.health import FLANNEL_ANNOTATION, K3S_ARGUMENTS, K3S_REQUIRED
-from analysis.core.formatting import (
-    count,
-    file_first,
-    gap_findings,
-    listed,
-    megabytes,
-    name_nodes,
-    node_gap,
-    qualified,
-    unseen_regions,
-)
+from analysis.core.formatting import count, file_first, listed, megabytes, qualified, unseen_regions
 from analysis.core.layer import Layer
 from analysis.core.plan import Encapsulation, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
@@ -35,6 +25,7 @@ from analysis.facts import (
     Pool,
     Refusal,
 )
+from analysis.facts.findings import gap_findings, name_nodes, node_gap
 from analysis.routing.expected import planned_nodes
 
 TCP_HEADERS = 40

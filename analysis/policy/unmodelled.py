@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from analysis.policy.field_path import FieldPath
 from analysis.policy.identity import Identities
 from analysis.policy.kubernetes.cluster_network_policy import selected_pods
-from analysis.policy.lint.fields import KINDS, wrong_fields
-from analysis.policy.lint.manifests import FieldPath
 from analysis.policy.model import Direction, Endpoint, EndpointKind, Policy, World
 from analysis.policy.read import POLICY_KINDS
+from analysis.policy.schema import KINDS, wrong_fields
 from analysis.policy.selectors.label_selector import matches
 
 ADMIN_KINDS = ("AdminNetworkPolicy", "BaselineAdminNetworkPolicy")

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from ipaddress import IPv4Address
 
-from analysis.core.formatting import OUTCOME_WORDS, gap_findings, place
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_tested
 from analysis.facts import Inventory, Paths, ProbeOutcome
+from analysis.facts.findings import OUTCOME_WORDS, gap_findings, place
 
 
 def judge_egress(plan: Plan, inventory: Inventory, paths: Paths) -> Verdict:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from analysis.core.formatting import gap_findings, listed, unseen_regions
+from analysis.core.formatting import listed, unseen_regions
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Inventory
+from analysis.facts.findings import gap_findings
 
 
 def judge_no_leftovers(plan: Plan, inventory: Inventory) -> Verdict:

@@ -12,17 +12,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
-from analysis.core.formatting import (
-    OUTCOME_WORDS,
-    NodeKey,
-    count,
-    gap_findings,
-    listed,
-    name_members,
-    place,
-    qualified,
-    together,
-)
+from analysis.core.formatting import NodeKey, count, listed, name_members, qualified, together
 from analysis.core.plan import Encapsulation, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import (
@@ -35,6 +25,7 @@ from analysis.facts import (
     Scope,
     scope_of,
 )
+from analysis.facts.findings import OUTCOME_WORDS, gap_findings, place
 
 STRAIGHT_TTL = 62
 """What is left of 64 after the two nodes between a pod and another; all there is to go by without a neighbour."""

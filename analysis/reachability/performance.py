@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from datetime import timedelta
 
-from analysis.core.formatting import gap_findings
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import PathQuality, RegionPairQuality
+from analysis.facts.findings import gap_findings
 
 
 def judge_round_trips(plan: Plan, quality: PathQuality) -> Verdict:

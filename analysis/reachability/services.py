@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from analysis.core.formatting import OUTCOME_WORDS, gap_findings, listed, place, together, unseen_regions
+from analysis.core.formatting import listed, together, unseen_regions
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Paths, ProbeOutcome
+from analysis.facts.findings import OUTCOME_WORDS, gap_findings, place
 
 
 def judge_remote_services(plan: Plan, paths: Paths) -> Verdict:

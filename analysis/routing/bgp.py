@@ -6,20 +6,11 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
-from analysis.core.formatting import (
-    count,
-    file_first,
-    gap_findings,
-    listed,
-    name_nodes,
-    node_gap,
-    qualified,
-    together,
-    unseen_regions,
-)
+from analysis.core.formatting import count, file_first, listed, qualified, together, unseen_regions
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import Inventory, MeshConfiguration, Node, Peering, Routing, Session
+from analysis.facts.findings import gap_findings, name_nodes, node_gap
 from analysis.policy.selectors.parser import SelectorError, parse_selector
 from analysis.routing.expected import ExpectedSession, internal_sessions, is_reflector, reflectors
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from analysis.core.formatting import file_first, gap_findings, listed, qualified, unseen_regions
-from analysis.core.plan import Cni, Plan, RegionPlan
+from analysis.core.formatting import file_first, listed, qualified, unseen_regions
+from analysis.core.plan import Cni, Plan, RegionPlan, mesh_name
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import ClusterIdentity, MeshConfiguration
-from analysis.routing.expected import mesh_name
+from analysis.facts.findings import gap_findings
 
 AS, NAME, ID = "AS", "cluster name", "cluster id"
 """Parts of a cluster's identity in a mesh, as they are told."""

@@ -7,10 +7,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 
-from analysis.core.formatting import count, gap_findings, listed
+from analysis.core.formatting import count, listed
 from analysis.core.layer import Layer
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Gap
+from analysis.facts.findings import gap_findings
 
 
 @dataclass(frozen=True)

@@ -121,16 +121,6 @@ def address_hosts(plan: Plan, inventory: Inventory) -> dict[IPv4Network, set[IPv
     return hosts
 
 
-def mesh_name(region: RegionPlan) -> str:
-    """The name that the other clusters know a cluster by: its own in the mesh, else its region's."""
-    return region.cluster_name or region.name
-
-
-def regions_by_mesh_name(plan: Plan) -> dict[str, RegionPlan]:
-    """Every region by the name that the other clusters know its cluster by."""
-    return {mesh_name(region): region for region in plan.regions}
-
-
 def planned_nodes(plan: Plan, inventory: Inventory) -> list[Node]:
     """The nodes of the plan's regions."""
     names = {region.name for region in plan.regions}

@@ -5,20 +5,12 @@ from __future__ import annotations
 from collections import defaultdict
 from ipaddress import IPv4Network, collapse_addresses
 
-from analysis.core.formatting import (
-    NodeKey,
-    file_first,
-    gap_findings,
-    listed,
-    node_gap,
-    qualified,
-    together,
-    unseen_regions,
-)
+from analysis.core.formatting import NodeKey, file_first, listed, qualified, together, unseen_regions
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni, Encapsulation, Plan, RegionPlan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import Addressing, Components, Forwarding, Inventory, MeshConfiguration, Pool, ReachabilityMatrix
+from analysis.facts.findings import gap_findings, node_gap
 from analysis.routing.expected import planned_nodes
 
 TUNNEL_SOURCE_SETS = {

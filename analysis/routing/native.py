@@ -6,10 +6,11 @@ from collections import defaultdict
 from collections.abc import Iterator
 from ipaddress import IPv4Network
 
-from analysis.core.formatting import gap_findings, listed, name_nodes, node_gap, together, unseen_regions
+from analysis.core.formatting import listed, together, unseen_regions
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import FibRoute, Forwarding, Inventory, ProbeProtocol, ReachabilityMatrix, Scope, Underlay
+from analysis.facts.findings import gap_findings, name_nodes, node_gap
 from analysis.reachability.matrix import STRAIGHT_TTL
 from analysis.routing.expected import planned_nodes
 

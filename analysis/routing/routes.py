@@ -9,20 +9,12 @@ from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network
 
 from analysis.core.cidr import ADDRESS_BITS, PrefixTable
-from analysis.core.formatting import (
-    NodeKey,
-    gap_findings,
-    listed,
-    name_nodes,
-    node_gap,
-    qualified,
-    together,
-    unseen_regions,
-)
+from analysis.core.formatting import NodeKey, listed, qualified, together, unseen_regions
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni, Encapsulation, Plan, RegionPlan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import Addressing, FibRoute, Forwarding, Inventory, MeshConfiguration, Node, Pool, RibRoute, Routing
+from analysis.facts.findings import gap_findings, name_nodes, node_gap
 from analysis.facts.forwarding import FROM_CILIUM_MAPS
 from analysis.routing.expected import RemoteBlock, address_hosts, is_reflector, remote_blocks
 from analysis.routing.native import judge_node_routes

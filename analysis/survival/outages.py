@@ -6,9 +6,10 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from analysis.core.fleet import OutageMode
-from analysis.core.formatting import count, gap_findings, listed
+from analysis.core.formatting import count, listed
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Outcome, Verdict, conclude
+from analysis.facts.findings import gap_findings
 from analysis.facts.outage import Moment, Outage
 from analysis.survival.availability import ENOUGH, Service, remark
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from analysis.core.fleet import OutageMode
-from analysis.core.formatting import count, gap_findings, listed
+from analysis.core.formatting import count, listed
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, not_applicable, not_tested
 from analysis.facts.database import Database, Placement
+from analysis.facts.findings import gap_findings
 from analysis.facts.outage import Moment, Outage
 from analysis.formation.members import has_primary
 from analysis.history.operation import Result

@@ -6,9 +6,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from analysis.core.fleet import OutageMode
-from analysis.core.formatting import count, gap_findings, listed, qualified
+from analysis.core.formatting import count, listed, qualified
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict
+from analysis.facts.findings import gap_findings
 from analysis.facts.outage import Moment, Outage
 from analysis.history.anomaly import Anomaly, Kind
 from analysis.history.check import check

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from analysis.core.formatting import file_first, gap_findings, listed
+from analysis.core.formatting import file_first, listed
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import COCKROACHDB, Attempt, Certificate, DatabaseDoor, Login, Presented, Tls
+from analysis.facts.findings import gap_findings
 from analysis.formation.members import database_of
 
 DOOR_WORDS = {DatabaseDoor.SQL: "SQL", DatabaseDoor.CONSOLE: "console"}

@@ -8,10 +8,11 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
-from analysis.core.formatting import file_first, gap_findings, listed, unseen_regions
+from analysis.core.formatting import file_first, listed, unseen_regions
 from analysis.core.plan import DatabasePlan, Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Certificate, DatabaseDoor, SecretEntry, Tls
+from analysis.facts.findings import gap_findings
 from analysis.formation.members import database_of, planned_members
 from analysis.tls.authentication import covers
 

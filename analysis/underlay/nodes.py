@@ -18,17 +18,7 @@ from typing import TypeAlias
 
 from analysis.core.cidr import read_address
 from analysis.core.fleet import Stand
-from analysis.core.formatting import (
-    OUTCOME_WORDS,
-    NodeKey,
-    file_first,
-    gap_findings,
-    listed,
-    name_nodes,
-    node_gap,
-    qualified,
-    together,
-)
+from analysis.core.formatting import NodeKey, file_first, listed, qualified, together
 from analysis.core.plan import DatabasePlan, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_tested
 from analysis.facts import (
@@ -49,6 +39,7 @@ from analysis.facts import (
     Trace,
     Underlay,
 )
+from analysis.facts.findings import OUTCOME_WORDS, gap_findings, name_nodes, node_gap
 from analysis.routing.expected import planned_nodes, reflectors
 from analysis.underlay.ports import Knocker, plan_doors
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from ipaddress import IPv4Network, collapse_addresses
 
-from analysis.core.formatting import file_first, gap_findings, listed, unseen_regions
+from analysis.core.formatting import file_first, listed, unseen_regions
 from analysis.core.plan import Cni, Plan, RegionPlan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import (
@@ -19,6 +19,7 @@ from analysis.facts import (
     RouteTable,
     RouteTarget,
 )
+from analysis.facts.findings import gap_findings
 from analysis.routing.expected import natively_routed
 from analysis.underlay.security_groups.flow_sets import ANYWHERE
 

@@ -16,10 +16,10 @@ from lab.runtime import netns
 from lab.runtime.stages import Stage
 from lab.topology import INTERNET, LabNode, LabRegion
 from provision.bootstrap.cluster import bootstrap
-from provision.bootstrap.spec import ClusterSpec
 from provision.bootstrap.ssh import Remote
+from provision.cluster_spec import ClusterSpec
 from provision.errors import ProvisionError
-from provision.provider import NoProgress
+from provision.progress import NoProgress
 from provision.steps import Step, StepRunner
 
 _READY_TIMEOUT = timedelta(minutes=4)

@@ -18,7 +18,7 @@ from lab.runtime.agents_config import host_tree
 from lab.runtime.identities import ADMIN, VERIFIER
 from lab.runtime.paths import LabFolder
 from lab.topology import LabNode, LabTopology
-from provision.bootstrap.spec import Host
+from provision.cluster_spec import Host
 from provision.files import write_secret
 
 USER = "ubuntu"

@@ -21,7 +21,7 @@ from filelock import FileLock
 
 from lab.runtime.host import LabUnavailableError, search_path
 from provision.errors import ProvisionError
-from provision.provider import NoProgress, Progress
+from provision.progress import NoProgress, Progress
 from provision.steps import Step, StepContext, StepRunner
 
 KUBERNETES, COREDNS, CNI_PLUGINS, POSTGRESQL = "1.34.3", "1.8.4", "1.3.0", "17"

@@ -25,7 +25,7 @@ from lab.runtime.namespace_exec import command_at
 from lab.runtime.paths import LabFolder
 from lab.topology import LabRegion, LabTopology, topology_from_spec
 from provision.errors import ProvisionError
-from provision.provider import NoProgress
+from provision.progress import NoProgress
 from provision.steps import Step, StepContext, StepRunner
 
 _APPLY = ("kubectl", "apply", "--server-side", "--force-conflicts", "--validate=false", "--filename=-")

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 import click
 
 from meshproof.provisioning import load_pipeline
-from provision.infrastructure import EXPIRES_TAG
+from provision.cloud.tags import EXPIRES_TAG
 from provision.outages.journaled import unwound_by_signals
 
 

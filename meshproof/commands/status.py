@@ -8,8 +8,8 @@ import click
 
 from meshproof.output import echo_tables, json_option
 from meshproof.provisioning import kubeconfig, load_pipeline, node_addresses
+from provision.cloud.tags import EXPIRES_TAG
 from provision.environment.sections.provider import CloudSettings
-from provision.infrastructure import EXPIRES_TAG
 from provision.infrastructure.cost import describe_cost
 
 

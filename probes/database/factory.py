@@ -8,8 +8,8 @@ from typing import cast
 from analysis.facts import COCKROACHDB, POSTGRESQL
 from probes.database.dialer import Dialer
 from probes.database.interface import Database
-from probes.runtime.deploy import ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbeSet
 
 ADAPTERS = {
     COCKROACHDB: "probes.database.cockroachdb",

@@ -20,8 +20,8 @@ from analysis.dns.config import zone_of
 from kube.errors import ProbeError
 from kube.exec import ExecStream, deadline_in
 from probes.database.relay import DATA, END, FRAME, OPEN
-from probes.runtime.deploy import ProbePod, ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 LOOPBACK = "127.0.0.1"
 CHUNK = 1 << 15

@@ -29,8 +29,8 @@ from probes.observers.reachability.paths import observe_paths
 from probes.observers.reachability.performance import observe_quality
 from probes.observers.tls.observer import observe_tls
 from probes.observers.underlay.nodes import observe_underlay
-from probes.runtime.deploy import ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbeSet
 
 COMMON: Mapping[str, Observer] = MappingProxyType(
     {

@@ -11,8 +11,9 @@ from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
 from probes.observers.load_balancers import balancer_addresses
 from probes.quantity import parse_quantity
-from probes.runtime.deploy import OWNED, RUN, ProbeSet, expired, ipv4_of, is_ready
+from probes.runtime.deploy import OWNED, RUN, expired, ipv4_of, is_ready
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbeSet
 
 COLLECTIONS = ("nodes", "pods", "services")
 FINISHED = ("Succeeded", "Failed")

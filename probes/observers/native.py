@@ -16,8 +16,8 @@ from probes.observers.dns.resolution import observe_forwards
 from probes.observers.inventory import FINISHED, read_pod
 from probes.observers.observer import Observer, joined
 from probes.observers.routing.kernel import observe_kernels
-from probes.runtime.deploy import ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbeSet
 
 OVERLAY_DEVICE = re.compile(r"flannel[.-]|cilium_(vxlan|geneve)$|vxlan\.calico$|weave|genev_sys_")
 TUNNEL_KINDS = ("vxlan", "geneve", "ipip")

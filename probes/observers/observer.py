@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import fields
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
-from probes.runtime.deploy import ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbeSet
 
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance

@@ -20,7 +20,7 @@ from probes.runtime.agent_bundle import agent_source
 from probes.runtime.errors import AgentCrashed
 
 if TYPE_CHECKING:
-    from probes.runtime.deploy import ProbePod
+    from probes.runtime.probe_pods import ProbePod
 
 Operation: TypeAlias = dict[str, Any]
 

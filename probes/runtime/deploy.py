@@ -23,7 +23,7 @@ from tenacity import Retrying, retry_if_exception, stop_after_delay, wait_fixed
 
 from analysis.core.fleet import Capability, Fleet
 from analysis.core.plan import CLIENT, PolicyPlan
-from analysis.facts import Endpoint, Gap
+from analysis.facts import Gap
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ApiError, ProbeError
 from kube.labels import OWNED as OWNED
@@ -32,6 +32,7 @@ from kube.labels import RUN as RUN
 from probes.runtime.agent_client import Operation, run_agent
 from probes.runtime.mesh import Mesh
 from probes.runtime.polling import poll
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 T = TypeVar("T")
 
@@ -52,83 +53,6 @@ IDLE = (
     "import signal as s,sys;e=lambda n,_:sys.exit(n==s.SIGTERM);s.signal(s.SIGTERM,e);s.signal(s.SIGALRM,e);"
     "s.signal(s.SIGCHLD,s.SIG_IGN);s.alarm(int(sys.argv[1]))\nwhile True:s.pause()"
 )
-
-
-@dataclass(frozen=True)
-class ProbePod:
-    """A probe pod. Its address and ports are known once its listeners run.
-
-    Attributes:
-        on_host: it uses the node's network: it stands for the node.
-        tcp_port: where its TCP listener is, 0 as long as it is not known; the others alike.
-        sink_port: where bulk transfers go.
-    """
-
-    region: str
-    node: str
-    namespace: str
-    name: str
-    on_host: bool
-    address: IPv4Address | None = None
-    tcp_port: int = 0
-    udp_port: int = 0
-    sink_port: int = 0
-
-    @property
-    def identity(self) -> str:
-        """What its listeners call themselves: unlike that of any other in the mesh."""
-        return f"{self.region}/{self.name}"
-
-    @property
-    def listener_name(self) -> str:
-        """What its listeners are addressed by inside their network namespace."""
-        return self.name
-
-    @property
-    def ready(self) -> bool:
-        """Its listeners run."""
-        return self.address is not None and self.tcp_port > 0
-
-    @property
-    def control(self) -> tuple[str, int, str]:
-        """Its own TCP listener, as the agent's control probe knocks at it."""
-        return (str(self.address), self.tcp_port, self.identity)
-
-    @property
-    def endpoint(self) -> Endpoint:
-        """The place that it probes from. It must be ready."""
-        assert self.address is not None
-        return Endpoint(self.region, self.node, self.node if self.on_host else self.name, self.address, self.on_host)
-
-
-@dataclass(frozen=True)
-class ProbeSet:
-    """The probe pods of a run.
-
-    Attributes:
-        run: value of the run label.
-        expires: when they end by themselves, RFC 3339.
-        pods: those that run; before `wait_ready`, those that were created.
-        created_namespaces: regions whose probe namespace did not exist before.
-        gaps: nodes that have no probe, and why.
-        retries: how often the instrument had to be tried again.
-    """
-
-    run: str
-    namespace: str
-    expires: str
-    pods: tuple[ProbePod, ...]
-    created_namespaces: tuple[str, ...] = ()
-    gaps: tuple[Gap, ...] = ()
-    retries: int = 0
-
-    def on_pods(self) -> tuple[ProbePod, ...]:
-        """The probes in the pod network."""
-        return tuple(pod for pod in self.pods if not pod.on_host)
-
-    def on_hosts(self) -> tuple[ProbePod, ...]:
-        """The probes in the nodes' network."""
-        return tuple(pod for pod in self.pods if pod.on_host)
 
 
 def deploy(mesh: Mesh, per_node: int = 1) -> ProbeSet:

@@ -8,7 +8,7 @@ from datetime import timedelta
 from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.runtime.agent_client import Operation, run_agent
-from probes.runtime.deploy import ProbePod
+from probes.runtime.probe_pods import ProbePod
 
 
 def open_doors(

@@ -10,7 +10,7 @@ from analysis.core.fleet import Capability
 from analysis.core.plan import CLIENT, Cni
 from kube.cluster import Cluster
 from kube.errors import ApiError, ProbeError
-from probes.observers.calico.api import calico_group, calico_namespace
+from probes.runtime.calico_api import calico_group, calico_namespace
 from probes.runtime.deploy import namespaces
 from probes.runtime.errors import MissingPermissions
 from probes.runtime.mesh import Mesh

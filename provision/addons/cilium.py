@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from base64 import b64encode
 
-from analysis.core.plan import RegionPlan
-from analysis.routing.expected import mesh_name
+from analysis.core.plan import RegionPlan, mesh_name
 from provision.addons.cluster import Chart, Cluster, Installation
 from provision.addons.credentials import CILIUM_CA, key_of
 from provision.addons.manifests import Manifest

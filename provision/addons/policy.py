@@ -7,9 +7,8 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from analysis.core.plan import DATABASE, Cni, Plan, PolicyPlan, PolicyRole, RegionPlan
+from analysis.core.plan import DATABASE, Cni, Plan, PolicyPlan, PolicyRole, RegionPlan, mesh_name
 from analysis.formation.members import database_of
-from analysis.routing.expected import mesh_name
 from provision.addons import calico, dns
 from provision.addons.cluster import Cluster
 from provision.addons.manifests import Manifest, manifest

@@ -14,13 +14,13 @@ import yaml
 
 from provision.bootstrap.k3s import K3s
 from provision.bootstrap.kubeadm import Kubeadm
-from provision.bootstrap.spec import ClusterSpec, Distribution, Host
 from provision.bootstrap.ssh import Remote
+from provision.cluster_spec import ClusterSpec, Distribution, Host
 from provision.errors import ProvisionError
 from provision.steps import Step, StepContext, StepRunner
 
 if TYPE_CHECKING:
-    from provision.provider import Progress
+    from provision.progress import Progress
 
 _INSTALL_TIMEOUT_S = 900
 

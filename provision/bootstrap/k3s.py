@@ -7,8 +7,8 @@ from typing import Any
 
 import yaml
 
-from provision.bootstrap.spec import ClusterSpec
 from provision.bootstrap.ssh import Remote
+from provision.cluster_spec import ClusterSpec
 from provision.steps import StepContext
 
 _SERVERS = 3

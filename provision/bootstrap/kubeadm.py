@@ -13,8 +13,8 @@ import yaml
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from provision.bootstrap.spec import ClusterSpec, Host
 from provision.bootstrap.ssh import Remote
+from provision.cluster_spec import ClusterSpec, Host
 from provision.steps import StepContext
 
 _API_VERSIONS = {

@@ -6,7 +6,7 @@ import shlex
 from dataclasses import dataclass
 from pathlib import Path
 
-from provision.bootstrap.spec import Host
+from provision.cluster_spec import Host
 from provision.errors import ProvisionError
 from provision.ssh_command import ROOT, strict_options
 from provision.steps import StepContext

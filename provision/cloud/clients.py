@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from analysis.core.plan import RegionPlan
 from analysis.facts import Networks
-from provision.infrastructure import ENVIRONMENT_TAG
+from provision.cloud.tags import ENVIRONMENT_TAG
 
 ANSWERING = ("aws", "azure")
 """Their names in the environment file."""

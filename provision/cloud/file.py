@@ -1,64 +1,23 @@
-"""The file of what a cloud says of its networks: read as the facts that judges know, and written from its answers."""
+"""Generate the file for `underlay.cloud_facts` from the cloud API, or from saved AWS CLI output."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping
-from dataclasses import replace
+from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from pydantic import TypeAdapter, ValidationError
+from pydantic import TypeAdapter
 
 from analysis.facts import Networks
 from provision.cloud.aws_facts import networks_of
 from provision.cloud.clients import ANSWERING, ask_cloud
-from provision.environment.errors import EnvironmentFileError, Problem, one_of, translate
-from provision.environment.sections.cloud import CloudFacts
-from provision.environment.yaml_document import read_yaml
+from provision.environment.errors import one_of
 from provision.errors import ProvisionError
 from provision.json_documents import json_documents
 
 if TYPE_CHECKING:
     from provision.environment.model import Environment
-
-SAMPLE = "networks: with the networks of all regions; docs/guides/cloud-facts.md has an example"
-
-
-def read_cloud_file(path: Path, regions: Collection[str]) -> Networks:
-    """Read and check the file.
-
-    Args:
-        path: the file, YAML or JSON.
-        regions: names of the environment's regions; the file speaks of no others.
-
-    Raises:
-        EnvironmentFileError: anything is wrong with it.
-    """
-    document = read_yaml(path, sample=SAMPLE)
-    try:
-        facts = CloudFacts.model_validate(document.data)
-    except ValidationError as error:
-        problems = [translate(details, CloudFacts) for details in error.errors()]
-    else:
-        problems = list(_strange_regions(facts, regions))
-    if problems:
-        raise EnvironmentFileError(
-            path,
-            [replace(problem, line=document.line(problem.location)) for problem in problems],
-            guide="docs/guides/cloud-facts.md",
-        )
-    return TypeAdapter(Networks).validate_python(facts.model_dump())
-
-
-def _strange_regions(facts: CloudFacts, regions: Collection[str]) -> Iterator[Problem]:
-    """A region that is misspelt would count as one of which nothing is known."""
-    for kind in CloudFacts.model_fields:
-        for index, item in enumerate(getattr(facts, kind)):
-            for key in ("region", "peer_region"):
-                name = getattr(item, key, "")
-                if name and name not in regions:
-                    yield Problem((kind, index, key), "is no region of the environment", one_of(name, regions), name)
 
 
 def cloud_file_of(environment: Environment, answers: Mapping[str, Path]) -> str:

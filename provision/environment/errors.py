@@ -12,8 +12,8 @@ from pydantic import BaseModel
 from pydantic_core import ErrorDetails
 
 from analysis.core.suggestions import nearest
+from provision.environment.sections.provider import PROVIDER_KINDS
 from provision.errors import ProvisionError
-from provision.provider import PROVIDERS
 
 Location = tuple[str | int, ...]
 """Where a value is: keys and indexes from the top of the file ("regions", 1, "pod_cidr")."""
@@ -109,7 +109,9 @@ def translate(error: ErrorDetails, model: type[BaseModel]) -> Problem:
     """Say in plain words what pydantic found wrong with one value of a file that `model` describes."""
     location = _without_tags(error["loc"])
     if error["type"] == "union_tag_invalid":
-        return Problem((*location, "kind"), *_not_one_of(error["ctx"]["tag"], list(PROVIDERS)), error["ctx"]["tag"])
+        return Problem(
+            (*location, "kind"), *_not_one_of(error["ctx"]["tag"], list(PROVIDER_KINDS)), error["ctx"]["tag"]
+        )
     what, advice = _words(error, error["loc"], model)
     return Problem(location, what, advice, None if error["type"] == "missing" else shown(error["input"]))
 
@@ -126,7 +128,7 @@ def _words(error: ErrorDetails, location: Location, model: type[BaseModel]) -> t
         case "enum" | "literal_error":
             return _not_one_of(error["input"], context["expected"].replace("'", "").replace(" or ", ", ").split(", "))
         case "union_tag_not_found":
-            return "has no kind", f"kind: {' or kind: '.join(PROVIDERS)}"
+            return "has no kind", f"kind: {' or kind: '.join(PROVIDER_KINDS)}"
         case _:
             return _WRONG_TYPES.get(kind, (error["msg"], "see docs/reference/environment.md"))
 
@@ -137,7 +139,7 @@ _WRONG_TYPES = {
     "tuple_type": ("is not a list", "a list: each item on its own line after a hyphen, or [a, b]"),
     "dict_type": ("is not a mapping", "keys with values, like key: value"),
     "model_type": ("is not a mapping", "keys with values, like key: value"),
-    "model_attributes_type": ("is not a mapping", " or ".join(f"{{kind: {kind}}}" for kind in PROVIDERS)),
+    "model_attributes_type": ("is not a mapping", " or ".join(f"{{kind: {kind}}}" for kind in PROVIDER_KINDS)),
     "invalid_key": ("is not a key", 'a key that is text; quotes make it so, like "1"'),
     "recursion_loop": ("contains itself", "a value without a reference to what it is part of"),
 }
@@ -156,7 +158,7 @@ def _not_one_of(value: Any, known: Sequence[str]) -> tuple[str, str]:
 
 def _without_tags(location: Location) -> Location:
     """Drop the union's tag, which pydantic puts between "provider" and the key, and which is not in the file."""
-    if len(location) > 1 and location[0] == "provider" and location[1] in PROVIDERS:
+    if len(location) > 1 and location[0] == "provider" and location[1] in PROVIDER_KINDS:
         return (location[0], *location[2:])
     return location
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from pydantic import ValidationError
 
-from provision.cloud.file import read_cloud_file
 from provision.environment.checks import check_key_files, check_kubeconfigs, check_plan
+from provision.environment.cloud_facts import read_cloud_file
 from provision.environment.errors import EnvironmentFileError, Problem, translate
 from provision.environment.model import Environment
 from provision.environment.yaml_document import YamlDocument, read_yaml

@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from analysis.core.plan import Encapsulation
-from provision.bootstrap.spec import Distribution
+from provision.cluster_spec import FIRST_NODE, Distribution
 from provision.environment.errors import Location, Problem, one_of
 from provision.environment.model import Environment
 from provision.environment.sections.provider import AwsSettings, CloudSettings, ProvisionedSettings, SshSettings
-from provision.infrastructure import FIRST_NODE, GIB
 
 
 def check_provider(environment: Environment) -> Iterator[Problem]:
@@ -53,7 +52,7 @@ def _cloud(environment: Environment, provider: CloudSettings) -> Iterator[Proble
     underlay = environment.underlay
     if environment.cloud != provider.kind:
         yield Problem(("provider", "kind"), "contradicts profile or underlay.cloud", "one cloud", provider.kind)
-    if provider.disk < (minimum := 30 if provider.kind == "azure" else 8) * GIB:
+    if provider.disk < (minimum := 30 if provider.kind == "azure" else 8) * 2**30:
         yield Problem(("provider", "disk"), "is smaller than the Ubuntu image", f"at least {minimum}Gi, with the unit")
     if not underlay.operators:
         advice = "the public address of this machine, like operators: [198.51.100.20/32]"

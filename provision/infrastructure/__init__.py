@@ -13,20 +13,17 @@ from datetime import datetime
 from ipaddress import IPv4Address
 from typing import TYPE_CHECKING, Protocol
 
+from provision.cloud.tags import ENVIRONMENT_TAG, EXPIRES_TAG, RUN_TAG
+from provision.cluster_spec import FIRST_NODE
 from provision.errors import ProvisionError
 
 if TYPE_CHECKING:
     from analysis.core.plan import Plan, RegionPlan
-    from provision.bootstrap.spec import Host
+    from provision.cluster_spec import Host
     from provision.infrastructure.state import Run
 
-ENVIRONMENT_TAG, RUN_TAG, EXPIRES_TAG = "meshproof-environment", "meshproof-run", "meshproof-expires"
-OUTAGES_TAG = "meshproof-outages"
-"""Opts a resource in to outages; the value is the environment's name. It never permits deleting the resource."""
 
 SSH_USER = "ubuntu"
-FIRST_NODE = 10
-"""Offset of the first node in its subnet. AWS and Azure reserve offsets 0 to 3."""
 
 GIB = 2**30
 

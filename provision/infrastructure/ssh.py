@@ -6,11 +6,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial
 
-from provision.bootstrap.spec import Host
 from provision.bootstrap.ssh import Remote
+from provision.cloud.tags import ENVIRONMENT_TAG, RUN_TAG
+from provision.cluster_spec import Host
 from provision.environment.sections.access import Ssh
 from provision.environment.sections.provider import SshSettings
-from provision.infrastructure import ENVIRONMENT_TAG, RUN_TAG, Resource, is_managed
+from provision.infrastructure import Resource, is_managed
 from provision.infrastructure.state import Run, StateDirectory
 from provision.ssh_command import proxy_command
 from provision.steps import Step, StepRunner

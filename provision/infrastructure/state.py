@@ -13,11 +13,11 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from filelock import FileLock, Timeout
 
-from provision.bootstrap.spec import Host
 from provision.bootstrap.ssh import Remote
+from provision.cloud.tags import ENVIRONMENT_TAG, EXPIRES_TAG, OUTAGES_TAG, RUN_TAG
+from provision.cluster_spec import Host
 from provision.errors import ProvisionError
 from provision.files import state_home, write_secret
-from provision.infrastructure import ENVIRONMENT_TAG, EXPIRES_TAG, OUTAGES_TAG, RUN_TAG
 
 
 @dataclass(frozen=True)

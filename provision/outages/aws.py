@@ -13,7 +13,7 @@ from typing import ClassVar, TypeVar
 from analysis.core.fleet import OutageMode
 from analysis.core.plan import Encapsulation, Plan
 from provision.cloud.ec2 import NOT_FOUND, Ec2, Json, tags_of
-from provision.infrastructure import OUTAGES_TAG
+from provision.cloud.tags import OUTAGES_TAG
 from provision.outages import OutageError, OutageOrder
 from provision.outages.cloud import require_nodes, run_steps
 from provision.outages.journaled import Course, Prepare

@@ -9,13 +9,13 @@ from typing import TypeVar
 
 from analysis.core.fleet import ClusterHandle
 from analysis.core.plan import Plan
+from provision.cloud.tags import OUTAGES_TAG
 from provision.connection import connected
 from provision.errors import ProvisionError
 from provision.files import state_home
-from provision.infrastructure import OUTAGES_TAG
 from provision.outages import OutageError
 from provision.outages.journal import Journal
-from provision.provider import NoProgress
+from provision.progress import NoProgress
 from provision.steps import Step, StepContext, StepRunner
 
 T = TypeVar("T")

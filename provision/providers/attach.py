@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from provision.environment.model import Environment
     from provision.outages import Outages
     from provision.outages.journaled import Prepare
-    from provision.provider import Progress
+    from provision.progress import Progress
 
 CNI_CAPABILITIES = {
     Cni.CALICO_BGP: Capability.BGP,
@@ -134,7 +134,7 @@ class AttachProvider:
             except ProvisionError as error:
                 why = str(error)
         elif fleet.cloud_facts:
-            from provision.cloud.file import read_cloud_file
+            from provision.environment.cloud_facts import read_cloud_file
 
             return read_cloud_file(Path(fleet.cloud_facts), names)
         return Networks(networks=(), gaps=tuple(Gap(name, "network and subnets", why) for name in names))

@@ -33,11 +33,11 @@ from provision.environment.model import Environment
 from provision.environment.sections.provider import LabSettings
 from provision.errors import EnvironmentSpecError, ProvisionError
 from provision.lab_options import PolicyPeers, Timers
-from provision.provider import NoProgress
+from provision.progress import NoProgress
 
 if TYPE_CHECKING:
     from provision.outages import Outages
-    from provision.provider import Progress
+    from provision.progress import Progress
 
 
 @dataclass(frozen=True)

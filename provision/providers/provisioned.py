@@ -12,13 +12,13 @@ from analysis.core.fleet import Capability, Fleet, Outpost, Stand
 from provision.errors import CompoundError, ProvisionError
 from provision.outages.cloud import heal_before_attaching
 from provision.pipeline import Pipeline
-from provision.provider import NoProgress
+from provision.progress import NoProgress
 from provision.providers.attach import AttachProvider
 from provision.steps import ProgressLog
 
 if TYPE_CHECKING:
     from provision.environment.model import Environment
-    from provision.provider import Progress
+    from provision.progress import Progress
 
 
 @dataclass(frozen=True)

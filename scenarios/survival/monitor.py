@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from kube.cluster import Cluster, KubeObject
     from kube.errors import ProbeError
     from probes.database.interface import Database
-    from probes.runtime.deploy import ProbeSet
     from probes.runtime.mesh import Mesh
+    from probes.runtime.probe_pods import ProbeSet
 
 KNOCK_EVERY = timedelta(milliseconds=250)
 KNOCK_TIMEOUT = timedelta(seconds=1)

@@ -5,8 +5,8 @@ from datetime import timedelta
 
 import pytest
 
+from analysis.core.plan import mesh_name
 from analysis.routing.convergence import judge_followed
-from analysis.routing.expected import mesh_name
 from scenarios.control_plane_outage import connected_to, knows_address
 
 WATCHED = timedelta(seconds=3)

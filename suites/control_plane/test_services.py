@@ -11,9 +11,9 @@ from analysis.control_plane.global_services import (
     judge_balance,
     judge_global_services,
 )
+from analysis.core.plan import mesh_name
 from analysis.core.verdict import not_tested
 from analysis.routing.convergence import judge_followed
-from analysis.routing.expected import mesh_name
 from probes.runtime.polling import poll
 from scenarios.pod_churn import SETTLED_WITHIN
 

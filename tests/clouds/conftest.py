@@ -18,7 +18,7 @@ from provision.cloud import ec2
 from provision.environment.file import load_environment
 from provision.infrastructure.aws import resources
 from provision.pipeline import Pipeline
-from provision.provider import NoProgress
+from provision.progress import NoProgress
 from tests.clouds.arm_double import TENANT, ArmDouble
 from tests.clouds.double import AZ_HOME, NO_WAY_OUT, ROOT
 from tests.clouds.ec2_double import Ec2Double

@@ -25,7 +25,8 @@ from meshproof.cli import main
 from provision.environment.file import load_environment
 from provision.outages import OutageError, OutageOrder
 from provision.outages.replicas import deployment_away
-from provision.provider import NoProgress, allow_disruption, provider_for
+from provision.progress import NoProgress
+from provision.provider import allow_disruption, provider_for
 from tests.unit.provision.addon_recorder import KINDS, ROOT, Recorder, sample
 
 pytestmark = [pytest.mark.timeout(400), pytest.mark.xdist_group("attached")]
@@ -38,7 +39,8 @@ from pathlib import Path
 from analysis.core.fleet import OutageMode
 from provision.environment.file import load_environment
 from provision.outages import OutageOrder
-from provision.provider import NoProgress, allow_disruption, provider_for
+from provision.provider import allow_disruption, provider_for
+from provision.progress import NoProgress
 
 file, mode, region = Path(sys.argv[1]), OutageMode(sys.argv[2]), sys.argv[3]
 environment = load_environment(file)

@@ -3,7 +3,8 @@
 import pytest
 
 from provision.errors import ProvisionError
-from provision.provider import NoProgress, provider_for
+from provision.progress import NoProgress
+from provision.provider import provider_for
 from tests.clouds.double import LOST, Fault
 
 CREATES = (

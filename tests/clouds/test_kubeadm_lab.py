@@ -24,7 +24,7 @@ import pathlib, sys
 sys.path.insert(0, {str(PROJECT)!r})
 from lab.runtime import paths
 from lab import topology
-from provision.provider import NoProgress
+from provision.progress import NoProgress
 folder, lab = paths.LabFolder(pathlib.Path(sys.argv[1])), topology.kubeadm("bare", regions=2)
 """
 LAUNCH = """

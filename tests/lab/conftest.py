@@ -24,7 +24,7 @@ from lab.runtime.host import LabUnavailableError, isolation, search_path
 from lab.runtime.stages import Stage
 from lab.topology import aws_calico, azure_cilium
 from provision.lab_options import KUBE_ASSETS_OPTION
-from provision.provider import NoProgress
+from provision.progress import NoProgress
 
 PROJECT = Path(__file__).parents[2]
 CONTAINED_PREAMBLE = """

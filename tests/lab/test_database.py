@@ -26,7 +26,7 @@ from lab.runtime.stages import Stage
 from lab.topology import aws_calico
 from provision.errors import ProvisionError
 from provision.process import Process
-from provision.provider import NoProgress
+from provision.progress import NoProgress
 
 MEMBER = "cockroachdb-0"
 PATIENCE = timedelta(seconds=120)

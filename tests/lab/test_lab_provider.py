@@ -16,7 +16,8 @@ from lab.runtime.stages import Stage
 from lab.topology import aws_calico
 from provision.environment.file import load_environment
 from provision.errors import ProvisionError
-from provision.provider import NoProgress, provider_for
+from provision.progress import NoProgress
+from provision.provider import provider_for
 from provision.providers.lab import lab_environment
 
 DELETE_FIRST_RULE = (

@@ -17,7 +17,7 @@ from lab.runtime.paths import LabFolder
 from lab.runtime.stages import Stage
 from lab.topology import aws_calico
 from provision.process import Process
-from provision.provider import NoProgress
+from provision.progress import NoProgress
 
 LAUNCH_AND_WAIT = """
 import signal, sys
@@ -25,7 +25,7 @@ from lab import state
 from lab.launcher import await_stage, launch
 from lab.runtime.stages import Stage
 from lab.topology import aws_calico
-from provision.provider import NoProgress
+from provision.progress import NoProgress
 
 topology = aws_calico(sys.argv[1], regions=2, nodes=2)
 lab = launch(topology, state.claim(topology.name), progress=NoProgress())

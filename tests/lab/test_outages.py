@@ -21,7 +21,8 @@ from provision.environment.file import load_environment
 from provision.outages import OutageError, OutageOrder
 from provision.outages import journal as journal_module
 from provision.outages.journal import journal_of
-from provision.provider import NoProgress, allow_disruption, provider_for
+from provision.progress import NoProgress
+from provision.provider import allow_disruption, provider_for
 
 LOST, OTHER = "us-east-1", "us-east-2"
 POD = f"{LOST}.{LOST}.cockroachdb-0"
@@ -333,7 +334,8 @@ from pathlib import Path
 from analysis.core.fleet import OutageMode
 from provision.environment.file import load_environment
 from provision.outages import OutageOrder
-from provision.provider import NoProgress, provider_for
+from provision.provider import provider_for
+from provision.progress import NoProgress
 for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
     signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
 described = load_environment(Path(sys.argv[1]))

@@ -10,7 +10,8 @@ from probes.observers.policy.removal import observe_removal
 from probes.runtime import deploy, preflight
 from probes.runtime.mesh import Mesh
 from provision.environment.file import load_environment
-from provision.provider import NoProgress, provider_for
+from provision.progress import NoProgress
+from provision.provider import provider_for
 
 
 @pytest.fixture(scope="module")

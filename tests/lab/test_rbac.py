@@ -26,7 +26,8 @@ from probes.runtime.permissions import (
     workload_rules,
 )
 from provision.environment.file import load_environment
-from provision.provider import NoProgress, provider_for
+from provision.progress import NoProgress
+from provision.provider import provider_for
 
 REGION = "us-east-1"
 RBAC = "/apis/rbac.authorization.k8s.io/v1"

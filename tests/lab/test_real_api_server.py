@@ -15,7 +15,7 @@ from lab.launcher import await_stage, launch
 from lab.runtime.stages import Stage, milestones
 from lab.topology import aws_calico
 from provision.lab_options import KUBE_ASSETS_OPTION, KUBE_ASSETS_VARIABLE
-from provision.provider import NoProgress
+from provision.progress import NoProgress
 from provision.providers.lab import stand_ins
 
 PROFILE = profile_of(aws_calico("any"))

@@ -17,7 +17,7 @@ from lab.launcher import await_stage, launch
 from lab.runtime.stages import Stage
 from lab.topology import aws_calico
 from provision.lab_options import Timers
-from provision.provider import NoProgress
+from provision.progress import NoProgress
 from tests.lab.waiting import eventually
 
 PROJECT = Path(__file__).parents[2]

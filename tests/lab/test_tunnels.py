@@ -11,7 +11,8 @@ from probes.database.tunnel import Tunnels
 from probes.runtime import deploy
 from probes.runtime.mesh import Mesh
 from provision.environment.file import load_environment
-from provision.provider import NoProgress, provider_for
+from provision.progress import NoProgress
+from provision.provider import provider_for
 
 EAST, WEST = "us-east-1", "us-east-2"
 API = "kubernetes.default.svc.cluster.local"

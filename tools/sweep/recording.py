@@ -20,8 +20,8 @@ from fixtures.environment import current_fleet, live_source
 from fixtures.requirements import requirement_of
 from fixtures.run import RUN
 from probes.observers import observe
-from probes.runtime.deploy import ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbeSet
 from storage.serialization import from_json, to_json
 from tools.sweep.transport import Point, Responses, Transport
 

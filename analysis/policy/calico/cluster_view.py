@@ -16,7 +16,6 @@ from math import inf
 from typing import TypeAlias
 
 from analysis.policy.calico.conversion import TIERS, convert_cluster_policy, convert_network_policy
-from analysis.policy.calico.endpoint_labels import is_selectable, network_set_labels, pod_labels
 from analysis.policy.calico.rules import DEFAULT_TIER, CalicoPolicy, Rule, Side, protocol_bit, read_policy
 from analysis.policy.model import (
     Direction,
@@ -30,6 +29,7 @@ from analysis.policy.model import (
     Service,
     World,
 )
+from analysis.policy.selectors.endpoint_labels import is_selectable, network_set_labels, pod_labels
 from analysis.policy.selectors.label_index import LabelIndex, bits, numbers_of
 from analysis.policy.sets.cidrs import addresses
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from analysis.policy.calico.endpoint_labels import ACCOUNT_PREFIX, NAMESPACE, NAMESPACE_PREFIX, SERVICE_ACCOUNT
+from analysis.policy.selectors.endpoint_labels import ACCOUNT_PREFIX, NAMESPACE, NAMESPACE_PREFIX, SERVICE_ACCOUNT
 from analysis.policy.selectors.parser import parse_selector
 from analysis.policy.selectors.terms import All, Comparison, Equal, Global, Has, In, Membership, Not, Selector, both
 

@@ -13,9 +13,9 @@ from itertools import product
 from typing import Any
 
 from analysis.policy.calico.composition import policy_selector
-from analysis.policy.calico.endpoint_labels import KUBERNETES, ORCHESTRATOR
 from analysis.policy.calico.rules import DEFAULT_TIER, CalicoPolicy, Rule, read_rule
 from analysis.policy.model import Direction, Policy
+from analysis.policy.selectors.endpoint_labels import KUBERNETES, ORCHESTRATOR
 from analysis.policy.selectors.terms import All, Equal, Has, In, Not, NotIn, Selector, both
 
 NETWORK_POLICY_ORDER = 1000.0

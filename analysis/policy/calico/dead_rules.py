@@ -18,11 +18,11 @@ from analysis.policy.calico.rules import (
     protocol_bits,
 )
 from analysis.policy.calico.shadowed_rules import Shadows
+from analysis.policy.calico.unmatched_selectors import why_nobody
 from analysis.policy.model import DeadRule, Direction, World
 from analysis.policy.selectors.conflict import conflict
 from analysis.policy.selectors.satisfiable import satisfiable, satisfiable_by_objects, satisfiable_by_subjects
 from analysis.policy.selectors.terms import Selector
-from analysis.policy.selectors.unmatched import why_nobody
 
 _NO_SUCH_LABELS = "the labels that Calico itself gives to pods, network sets and host endpoints rule it out"
 

@@ -14,11 +14,20 @@ from operator import itemgetter
 from typing import TypeAlias
 
 from analysis.policy.calico.cluster_view import ClusterView, Stage, TierPolicies
+from analysis.policy.calico.packet_sets import (
+    Bearers,
+    Bits,
+    Product,
+    Space,
+    difference,
+    product_of,
+    product_of_today,
+    within,
+)
 from analysis.policy.calico.rules import Action, CalicoPolicy, Rule
 from analysis.policy.model import Direction
 from analysis.policy.selectors.label_index import numbers_of
 from analysis.policy.selectors.overlaps import Overlaps, demands_of
-from analysis.policy.sets.packets import Bearers, Bits, Product, Space, difference, product_of, product_of_today, within
 
 PARTS = 64
 """Parts of a rule's set that are followed; a rule whose set falls into more is not called dead."""

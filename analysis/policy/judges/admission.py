@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from analysis.core.formatting import gap_findings, listed
+from analysis.core.formatting import listed
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Policies
+from analysis.facts.findings import gap_findings
 from analysis.policy.unmodelled import ADMIN_KINDS
 
 OF_POLICY = "Policy"

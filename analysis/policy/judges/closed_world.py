@@ -7,10 +7,10 @@ from dataclasses import replace
 from ipaddress import IPv4Address
 
 from analysis.core.cache import once
-from analysis.core.formatting import gap_findings
 from analysis.core.plan import DATABASE, Plan
 from analysis.core.verdict import Finding
 from analysis.facts import Enforcement, Gap, Participant, Party, Policies, WitnessProbe
+from analysis.facts.findings import gap_findings
 from analysis.policy.judges.coverage import planned_pod
 from analysis.policy.judges.intent import intent_of
 from analysis.policy.judges.labels import database_pods

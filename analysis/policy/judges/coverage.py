@@ -6,10 +6,11 @@ from collections.abc import Iterator
 from dataclasses import replace
 from ipaddress import IPv4Address
 
-from analysis.core.formatting import gap_findings, listed
+from analysis.core.formatting import listed
 from analysis.core.plan import DATABASE, Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Policies
+from analysis.facts.findings import gap_findings
 from analysis.formation.members import database_of, planned_members
 from analysis.policy.decide import Evaluator
 from analysis.policy.judges.intent import intent_of

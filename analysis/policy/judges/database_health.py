@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections import defaultdict
 from dataclasses import replace
 
-from analysis.core.formatting import gap_findings, listed, unseen_regions
+from analysis.core.formatting import listed, unseen_regions
 from analysis.core.layer import Layer
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Outcome, Verdict, conclude
 from analysis.facts import Database, Enforcement, HealthAnswer, Workloads
+from analysis.facts.findings import gap_findings
 from analysis.formation.client_access import OK, judge_crossings
 from analysis.formation.membership import judge_links, judge_live_nodes
 from analysis.policy.judges.propagation import enforced_in

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import replace
 
-from analysis.core.formatting import count, gap_findings, listed
+from analysis.core.formatting import count, listed
 from analysis.core.plan import DATABASE, Plan
 from analysis.core.verdict import Finding, Verdict
 from analysis.facts import Enforcement, FlowTrial, Participant, Party, Policies, ProbeOutcome, Sweep, Way
+from analysis.facts.findings import gap_findings
 from analysis.formation.members import database_of
 from analysis.policy.judges.closed_world import remainder_findings
 from analysis.policy.judges.flows import flows_by_intent, gaps_of, judge_stopped

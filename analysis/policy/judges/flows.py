@@ -6,10 +6,11 @@ from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 
 from analysis.core.cache import once
-from analysis.core.formatting import OUTCOME_WORDS, count, gap_findings, listed
+from analysis.core.formatting import count, listed
 from analysis.core.plan import Plan, PolicyPlan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Enforcement, Policies, Way
+from analysis.facts.findings import OUTCOME_WORDS, gap_findings
 from analysis.policy.judges.connectivity import Ways
 from analysis.policy.judges.intent import meant
 from analysis.policy.judges.observed import Fate, Tried, called, flow_words, tried_flows

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from analysis.core.formatting import file_first, gap_findings, listed
+from analysis.core.formatting import file_first, listed
 from analysis.core.plan import DATABASE, Plan
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable, not_tested
 from analysis.facts import Policies, PolicyEndpoint
+from analysis.facts.findings import gap_findings
 from analysis.formation.members import database_of, planned_members
 from analysis.policy.judges.intent import intent_of
 

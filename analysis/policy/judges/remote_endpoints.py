@@ -6,11 +6,12 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
-from analysis.core.formatting import gap_findings, listed
+from analysis.core.formatting import listed
 from analysis.core.layer import Layer
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Policies, RemoteKnowledge
+from analysis.facts.findings import gap_findings
 from analysis.policy.judges.labels import database_pods
 
 FEDERATION, NETWORK_SET, IDENTITY = "federation", "network-set", "identity"

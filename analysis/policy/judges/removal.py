@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections import defaultdict
 from itertools import product
 
-from analysis.core.formatting import gap_findings
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Policies, PolicyRemoval
+from analysis.facts.findings import gap_findings
 from analysis.policy.judges.flows import by_pair, kinds, subject
 from analysis.policy.judges.observed import Fate, Tried, tried_flows
 from analysis.policy.judges.predicted import Said

@@ -8,10 +8,11 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from ipaddress import IPv4Address
 
-from analysis.core.formatting import gap_findings, listed
+from analysis.core.formatting import listed
 from analysis.core.plan import DATABASE, Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Policies
+from analysis.facts.findings import gap_findings
 from analysis.policy.decide import dead_rules
 from analysis.policy.judges.intent import intent_of
 from analysis.policy.judges.labels import database_pods

@@ -11,18 +11,18 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from analysis.core.formatting import gap_findings, listed
-from analysis.core.plan import Cni, Plan
+from analysis.core.formatting import listed
+from analysis.core.plan import Cni, Plan, regions_by_mesh_name
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import Policies, PolicyObject
+from analysis.facts.findings import gap_findings
 from analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED, Identities
 from analysis.policy.judges.coverage import planned_pod
 from analysis.policy.judges.labels import database_pods
 from analysis.policy.model import Endpoint
 from analysis.policy.read import world_of
 from analysis.policy.selectors.label_selector import Operator, Selector, matches, read_selector
-from analysis.routing.expected import regions_by_mesh_name
 
 OTHERS = "only Cilium's selectors fill in what is left out in ways that differ"
 LOCAL_BY_DEFAULT = "policy-default-local-cluster"

@@ -6,8 +6,8 @@ from collections.abc import Iterator, Mapping
 from ipaddress import ip_network
 from typing import Any
 
-from analysis.policy.lint.manifests import FieldPath
-from analysis.policy.lint.problem import Complaint, directions, is_label_value, is_network, network, one_of, port_number
+from analysis.policy.field_path import Complaint, FieldPath
+from analysis.policy.lint.problem import directions, is_label_value, is_network, network, one_of, port_number
 from analysis.policy.selectors.parser import SelectorError, parse_selector
 from analysis.policy.selectors.terms import Equal, Global, Group, LabelTest, Membership, Not, Selector, Unequal
 

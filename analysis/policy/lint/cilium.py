@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from analysis.policy.field_path import Complaint, FieldPath
 from analysis.policy.identity import ENTITIES, NAMESPACE
-from analysis.policy.lint.manifests import FieldPath
-from analysis.policy.lint.problem import Complaint, block, label_selector, network, one_of, port_number
+from analysis.policy.lint.problem import block, label_selector, network, one_of, port_number
 
 _PROTOCOLS = ("TCP", "UDP", "SCTP", "ICMP", "ICMPV6", "VRRP", "IGMP", "GRE", "IPIP", "IPV6", "ESP", "AH", "ANY")
 _MOST_PORTS = 40

@@ -8,12 +8,12 @@ from dataclasses import dataclass
 from analysis.policy.additive import Peers, PortSpan, Rule, Unit
 from analysis.policy.calico import rules as calico_rules
 from analysis.policy.calico.cluster_view import DEFAULT_PLACE, tier_place
-from analysis.policy.calico.endpoint_labels import NAME, NAMESPACE_PREFIX, ORCHESTRATOR
-from analysis.policy.calico.endpoint_labels import NAMESPACE as CALICO_NAMESPACE
 from analysis.policy.cilium.rules import units_of
 from analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED
 from analysis.policy.kubernetes import network_policy
 from analysis.policy.model import Direction, Policy, PolicyKind, Protocol, World
+from analysis.policy.selectors.endpoint_labels import NAME, NAMESPACE_PREFIX, ORCHESTRATOR
+from analysis.policy.selectors.endpoint_labels import NAMESPACE as CALICO_NAMESPACE
 from analysis.policy.selectors.label_index import numbers_of
 from analysis.policy.selectors.label_selector import Operator, conflict, matches
 from analysis.policy.selectors.label_selector import Selector as LabelSelector

@@ -9,7 +9,7 @@ import json
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from analysis.policy.calico.endpoint_labels import NAME, NAMESPACE
+from analysis.policy.selectors.endpoint_labels import NAME, NAMESPACE
 from analysis.policy.selectors.overlaps import demands_of
 from analysis.policy.selectors.parser import SelectorError, parse_selector
 from analysis.policy.selectors.terms import And, Equal, Selector

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from analysis.policy.lint.manifests import FieldPath
-from analysis.policy.lint.problem import Complaint, block, directions, label_selector, one_of, port_number
+from analysis.policy.field_path import Complaint, FieldPath
+from analysis.policy.lint.problem import block, directions, label_selector, one_of, port_number
 
 _PROTOCOLS = ("TCP", "UDP", "SCTP")
 _PEERS = {"ingress": "from", "egress": "to"}

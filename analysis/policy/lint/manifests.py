@@ -6,17 +6,15 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from itertools import islice
-from typing import Any, TypeAlias
+from typing import Any
 
 import yaml
 from yaml.composer import ComposerError
 from yaml.constructor import SafeConstructor
 
+from analysis.policy.field_path import FieldPath
 from analysis.policy.lint.findings import Finding, finding
 from analysis.policy.read import ApiObject
-
-FieldPath: TypeAlias = tuple[str | int, ...]
-"""How a field is reached: ("spec", "ingress", 0, "source")."""
 
 _LOADER: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 _CALICOCTL = "projectcalico.org/v3"
@@ -138,11 +136,6 @@ def _unreadable(file: str, text: str, error: yaml.YAMLError) -> Finding:
     problem = str(getattr(error, "problem", None) or error)
     found = finding("not-yaml", file, line, "", f"this cannot be read as YAML: {problem}")
     return replace(found, remedy=next((told for words, told in _MEANINGS.items() if re.search(words, problem)), ""))
-
-
-def dotted(path: FieldPath) -> str:
-    """A field as a reader looks for it: "spec.ingress[0].source"."""
-    return "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path).lstrip(".")
 
 
 def _is_object(item: Any) -> bool:

@@ -1,30 +1,14 @@
-"""What is wrong at a place of an object, before it is told with file and line."""
+"""Field validations that the linters of several policy kinds share."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from ipaddress import ip_network
 from typing import Any
 
-from analysis.policy.lint.manifests import FieldPath
+from analysis.policy.field_path import Complaint, FieldPath
 from analysis.policy.selectors.label_selector import Operator
-
-
-@dataclass(frozen=True)
-class Complaint:
-    """Something wrong at a field.
-
-    Attributes:
-        check: which sort of finding it is.
-    """
-
-    path: FieldPath
-    message: str
-    remedy: str = ""
-    check: str = "invalid"
-    detail: str = ""
 
 
 def one_of(path: FieldPath, value: Any, choices: Iterable[str]) -> Iterator[Complaint]:

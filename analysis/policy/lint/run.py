@@ -11,18 +11,18 @@ from typing import Any
 
 from analysis.core.formatting import listed
 from analysis.policy.decide import dead_rules
+from analysis.policy.field_path import Complaint, FieldPath, dotted
 from analysis.policy.identity import CLUSTER
 from analysis.policy.lint import calico, cilium, kubernetes
 from analysis.policy.lint.cluster_names import under_each_name
 from analysis.policy.lint.effects import Effect, effects
-from analysis.policy.lint.fields import KINDS, wrong_fields
 from analysis.policy.lint.findings import Finding, Level, finding
 from analysis.policy.lint.hints import meant_instead
 from analysis.policy.lint.inventory import PodInventory
-from analysis.policy.lint.manifests import FieldPath, Manifest, dotted
-from analysis.policy.lint.problem import Complaint
+from analysis.policy.lint.manifests import Manifest
 from analysis.policy.model import DeadRule, Direction, Engine, Policy, PolicyKind, World
 from analysis.policy.read import CALICO_GROUPS, CILIUM_GROUP, ENFORCED, ApiObject, world_from
+from analysis.policy.schema import KINDS, wrong_fields
 
 _GROUPS = {version.rpartition("/")[0] for version, _ in KINDS}
 _KINDS = {kind for _, kind in KINDS}

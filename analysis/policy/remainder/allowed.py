@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from analysis.policy.calico.evaluation import CalicoEngine
 from analysis.policy.cilium.evaluation import CiliumEngine
 from analysis.policy.decide import Evaluator
-from analysis.policy.lint.manifests import dotted
+from analysis.policy.field_path import dotted
 from analysis.policy.model import Direction, Endpoint, EndpointKind, PolicyKind
 from analysis.policy.remainder.additive import cilium_chains, kubernetes_chains
 from analysis.policy.remainder.calico import calico_chains

@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 
 from analysis.policy.additive import WITH_PORTS
-from analysis.policy.calico import endpoint_labels as labels
 from analysis.policy.calico.cluster_view import ClusterView, Stage
 from analysis.policy.calico.evaluation import VXLAN_PORT
 from analysis.policy.calico.rules import PROTOCOL_NUMBERS, Action, Rule, Side
@@ -26,6 +25,7 @@ from analysis.policy.remainder.flows import (
     over,
     within,
 )
+from analysis.policy.selectors import endpoint_labels as labels
 from analysis.policy.selectors.label_index import numbers_of
 from analysis.policy.selectors.terms import Equal, Has, In, LabelTest, Selector
 from analysis.policy.sets.cidrs import dual_stack

@@ -15,7 +15,7 @@ from functools import lru_cache
 from itertools import count
 from typing import TypeAlias
 
-from analysis.policy.calico.endpoint_labels import (
+from analysis.policy.selectors.endpoint_labels import (
     ACCOUNT_PREFIX,
     KUBERNETES,
     NAME,

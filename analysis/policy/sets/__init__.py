@@ -1,1 +1,1 @@
-"""Set arithmetic on ports, CIDRs and packets."""
+"""Set arithmetic on ports and CIDRs."""

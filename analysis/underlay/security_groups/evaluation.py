@@ -14,11 +14,12 @@ from dataclasses import dataclass
 from ipaddress import IPv4Network
 from itertools import chain
 
-from analysis.core.formatting import gap_findings, listed
+from analysis.core.formatting import listed
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni, Encapsulation, Plan, RegionPlan
 from analysis.core.verdict import Finding
 from analysis.facts import Door, Instance, Networks, SecurityGroup, SecurityRule
+from analysis.facts.findings import gap_findings
 from analysis.underlay.ports import CLOSED_TO_THE_INTERNET, PORTS, Doors
 from analysis.underlay.security_groups.flow_sets import (
     ANYWHERE,

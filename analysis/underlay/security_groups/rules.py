@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from analysis.core.formatting import file_first, gap_findings, listed
+from analysis.core.formatting import file_first, listed
 from analysis.core.plan import Cni, Encapsulation, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable, not_tested
 from analysis.facts import Door, Inventory, Networks, SecurityRule
+from analysis.facts.findings import gap_findings
 from analysis.routing.expected import natively_routed
 from analysis.underlay.ports import PORTS, plan_doors
 from analysis.underlay.security_groups.evaluation import (

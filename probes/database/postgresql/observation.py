@@ -35,7 +35,7 @@ from probes.database.workload import ADMINISTRATION, DATABASE
 from probes.runtime.clocks import read_rounds
 
 if TYPE_CHECKING:
-    from probes.database.postgresql.adapter import PostgreSQL
+    from probes.database.postgresql.client import PatroniClient
 
 WITHIN = timedelta(seconds=5)
 
@@ -66,7 +66,7 @@ class _Met:
     offset: float | None
 
 
-def observe(database: PostgreSQL) -> DatabaseFacts:
+def observe(database: PatroniClient) -> DatabaseFacts:
     """Everything that can be seen; what cannot is a gap."""
     gaps: list[Gap] = []
     own = _themselves(database)
@@ -96,7 +96,7 @@ def observe(database: PostgreSQL) -> DatabaseFacts:
 # --- what members say -----------------------------------------------------------------------------------------------
 
 
-def _themselves(database: PostgreSQL) -> dict[str, tuple[patroni.Member, float | None]]:
+def _themselves(database: PatroniClient) -> dict[str, tuple[patroni.Member, float | None]]:
     """Each member in its own words and for how long it has run, by the name that it is to have."""
     own = {}
     for member, reply in database.ask_members(database.members, patroni.MEMBER):
@@ -107,7 +107,7 @@ def _themselves(database: PostgreSQL) -> dict[str, tuple[patroni.Member, float |
 
 
 def _nodes(
-    database: PostgreSQL, own: dict[str, tuple[patroni.Member, float | None]], gaps: list[Gap]
+    database: PatroniClient, own: dict[str, tuple[patroni.Member, float | None]], gaps: list[Gap]
 ) -> tuple[tuple[DatabaseNode, ...], dict[str, str]]:
     """The nodes as Patroni lists them; their names by their hosts."""
     try:
@@ -171,7 +171,9 @@ def _placement(nodes: Sequence[DatabaseNode]) -> tuple[Placement, ...]:
     return (Placement("instance", "all databases", replicas, leader, system=True),)
 
 
-def _goals(database: PostgreSQL, nodes: Sequence[DatabaseNode], synchronous: bool | None) -> tuple[SurvivalGoal, ...]:
+def _goals(
+    database: PatroniClient, nodes: Sequence[DatabaseNode], synchronous: bool | None
+) -> tuple[SurvivalGoal, ...]:
     """What all databases of the instance survive."""
     primary = next((node.region for node in nodes if node.role is NodeRole.PRIMARY), "")
     if not nodes or synchronous is None:
@@ -183,7 +185,7 @@ def _goals(database: PostgreSQL, nodes: Sequence[DatabaseNode], synchronous: boo
     return tuple(SurvivalGoal(name, goal, regions, primary) for name in named)
 
 
-def _strict(database: PostgreSQL, gaps: list[Gap]) -> bool | None:
+def _strict(database: PatroniClient, gaps: list[Gap]) -> bool | None:
     """Whether Patroni lets no write be acknowledged without a synchronous standby, as it is set now."""
     replies = database.ask_members(database.members, patroni.SETTINGS)
     for _, reply in replies:
@@ -196,7 +198,7 @@ def _strict(database: PostgreSQL, gaps: list[Gap]) -> bool | None:
     return None
 
 
-def _health(database: PostgreSQL) -> tuple[HealthAnswer, ...]:
+def _health(database: PatroniClient) -> tuple[HealthAnswer, ...]:
     return tuple(
         HealthAnswer(member.region, member.pod, path, reply.status, reply.detail)
         for path in (patroni.LIVENESS, patroni.READINESS)
@@ -207,7 +209,7 @@ def _health(database: PostgreSQL) -> tuple[HealthAnswer, ...]:
 # --- what clients find ----------------------------------------------------------------------------------------------
 
 
-def _meet(database: PostgreSQL, names: dict[str, str]) -> dict[str, _Met]:
+def _meet(database: PatroniClient, names: dict[str, str]) -> dict[str, _Met]:
     """A session with each member that lets one in; whom it was with, by the member's name."""
     uncertain = database.fleet.plan.budgets.clock_offset
 
@@ -242,7 +244,7 @@ def _offset(name: str, met: dict[str, _Met]) -> float | None:
     return fmean(offsets.values()) - own if own is not None and offsets else None
 
 
-def _waits(database: PostgreSQL, strict: bool | None, gaps: list[Gap]) -> bool | None:
+def _waits(database: PatroniClient, strict: bool | None, gaps: list[Gap]) -> bool | None:
     """Whether a commit waits for another region, as sessions get it without asking."""
     try:
         with database.anywhere(ADMINISTRATION) as session:
@@ -255,7 +257,7 @@ def _waits(database: PostgreSQL, strict: bool | None, gaps: list[Gap]) -> bool |
 
 
 def _served(
-    database: PostgreSQL, nodes: Sequence[DatabaseNode], met: dict[str, _Met], gaps: list[Gap]
+    database: PatroniClient, nodes: Sequence[DatabaseNode], met: dict[str, _Met], gaps: list[Gap]
 ) -> tuple[tuple[Gateway, ...], tuple[Crossing, ...], tuple[Crossing, ...]]:
     """What each region's clients find at their entrance, and what they see of each other's rows, small and large."""
     entered = [gateway for _, gateway in at_once(lambda region: _enter(database, region, nodes, met), database.regions)]
@@ -287,7 +289,7 @@ def _served(
     )
 
 
-def _large_rows(database: PostgreSQL, writers: dict[str, SqlSession], gaps: list[Gap]) -> tuple[Crossing, ...]:
+def _large_rows(database: PatroniClient, writers: dict[str, SqlSession], gaps: list[Gap]) -> tuple[Crossing, ...]:
     """Rows of megabytes, each region's once. What came of them counts even where the table cannot be dropped."""
     found: tuple[Crossing, ...] = ()
     try:
@@ -299,7 +301,7 @@ def _large_rows(database: PostgreSQL, writers: dict[str, SqlSession], gaps: list
     return found
 
 
-def _enter(database: PostgreSQL, region: str, nodes: Sequence[DatabaseNode], met: dict[str, _Met]) -> Gateway:
+def _enter(database: PatroniClient, region: str, nodes: Sequence[DatabaseNode], met: dict[str, _Met]) -> Gateway:
     """Go in by the public Service of a region, as its clients do."""
     host, port = f"{database.plan.public_service}.{zone_of(database.fleet.plan, region)}", database.plan.sql_port
     entrance = f"{host}:{port}"
@@ -315,7 +317,7 @@ def _enter(database: PostgreSQL, region: str, nodes: Sequence[DatabaseNode], met
 
 
 @contextmanager
-def _writers(database: PostgreSQL) -> Iterator[tuple[dict[str, SqlSession], dict[str, str]]]:
+def _writers(database: PatroniClient) -> Iterator[tuple[dict[str, SqlSession], dict[str, str]]]:
     """A session that writes for each region, over a table for crossings; why a region has none."""
     with database.scratch(small_rows.TABLE, small_rows.COLUMNS):
         writers: dict[str, SqlSession] = {}

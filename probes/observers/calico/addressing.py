@@ -7,10 +7,10 @@ from ipaddress import IPv4Network
 from analysis.facts import Addressing, Block, Gap, Pool
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
-from probes.observers.calico.api import calico_group, calico_objects
 from probes.observers.observer import joined
-from probes.runtime.deploy import ProbeSet
+from probes.runtime.calico_api import calico_group, calico_objects
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbeSet
 
 DEFAULT_BLOCK_SIZE = 26
 MODES = {"Always": "always", "CrossSubnet": "cross-subnet", "Never": "never"}

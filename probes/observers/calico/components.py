@@ -11,12 +11,12 @@ from analysis.facts import Component, Components, Datapath, Gap, Link, Pool
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ApiError, ProbeError, suppress_status
 from probes.observers.calico.addressing import read_pool
-from probes.observers.calico.api import calico_group, calico_namespace, calico_objects
 from probes.observers.control_plane.workloads import read_workload
 from probes.observers.routing.kernel import observe_kernels
-from probes.runtime.deploy import ProbeSet
+from probes.runtime.calico_api import calico_group, calico_namespace, calico_objects
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CALICO_WORKLOADS, OPERATOR_GROUP
+from probes.runtime.probe_pods import ProbeSet
 
 NO_TABLE = 0
 """Of a node's kernel only the devices are wanted."""

@@ -7,10 +7,10 @@ from ipaddress import IPv4Address, IPv4Network
 from analysis.facts import ClusterIdentity, Gap, MeshConfiguration, NodeOverride, Peering
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
-from probes.observers.calico.api import calico_group, calico_node_pods, calico_objects
 from probes.observers.dns.resolution import observe_forwards
-from probes.runtime.deploy import ProbeSet
+from probes.runtime.calico_api import calico_group, calico_node_pods, calico_objects
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbeSet
 
 DEFAULT_AS = 64512
 AS_ANNOTATION = "projectcalico.org/ASNumber"

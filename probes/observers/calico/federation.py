@@ -19,7 +19,7 @@ from ipaddress import IPv4Address
 from typing import Any
 
 from analysis.core.formatting import listed
-from analysis.core.plan import Plan
+from analysis.core.plan import Plan, mesh_name
 from analysis.facts import (
     Access,
     AccessTrial,
@@ -31,10 +31,8 @@ from analysis.facts import (
     StoreCertificate,
     StoreContent,
 )
-from analysis.routing.expected import mesh_name
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError, suppress_status
-from probes.observers.calico.api import calico_group, calico_objects
 from probes.observers.calico.services import FEDERATED, observe_services
 from probes.observers.control_plane.global_service import OwnService, declare_service, try_service, withdraw_service
 from probes.observers.control_plane.tcp_connect import Place, observe_knocks
@@ -48,9 +46,10 @@ from probes.observers.tls.handshakes import (
     tls_operation,
 )
 from probes.runtime.agent_client import AgentRun, run_agent
-from probes.runtime.deploy import ProbePod, ProbeSet
+from probes.runtime.calico_api import calico_group, calico_objects
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CALICO_NAMESPACES
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 API_SERVER_PORT = 6443
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"

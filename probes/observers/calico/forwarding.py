@@ -12,10 +12,10 @@ from typing import Any
 from analysis.facts import FilterSet, Forwarding, Gap
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
-from probes.observers.calico.api import CONTAINER, calico_node_pods
 from probes.observers.routing.kernel import observe_kernels
-from probes.runtime.deploy import ProbeSet
+from probes.runtime.calico_api import CONTAINER, calico_node_pods
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbeSet
 
 WITHIN = timedelta(seconds=20)
 SET_PREFIX = "cali40"

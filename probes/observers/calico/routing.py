@@ -8,9 +8,9 @@ from analysis.facts import Gap, RibRoute, Routing, Session
 from analysis.parsers.bird import BirdParseError, parse_protocols, parse_routes
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ExecFailed, PodGone, ProbeError
-from probes.observers.calico.api import CONTAINER, calico_node_pods
-from probes.runtime.deploy import ProbePod, ProbeSet
+from probes.runtime.calico_api import CONTAINER, calico_node_pods
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 SEPARATOR = "--- routes ---"
 _CLIENT = "birdcl -r -s /var/run/calico/bird.ctl show"

@@ -10,13 +10,14 @@ from collections import Counter
 from collections.abc import Iterator
 from ipaddress import IPv4Address
 
+from analysis.core.plan import mesh_name
 from analysis.facts import Gap, GlobalService
-from analysis.routing.expected import mesh_name
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
 from probes.observers.control_plane.global_service import Kind
-from probes.runtime.deploy import OWNED, ProbePod, ipv4_of
+from probes.runtime.deploy import OWNED, ipv4_of
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod
 
 SELECTOR = "federation.tigera.io/serviceSelector"
 CHOSEN = "meshproof/federated-as"

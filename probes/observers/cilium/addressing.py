@@ -10,9 +10,9 @@ from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
 from probes.observers.cilium.api import cilium_objects, config_map
 from probes.observers.observer import joined
-from probes.runtime.deploy import ProbeSet
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CILIUM_CONFIG
+from probes.runtime.probe_pods import ProbeSet
 
 POOL_KEY, SIZE_KEY = "cluster-pool-ipv4-cidr", "cluster-pool-ipv4-mask-size"
 DEFAULT_BLOCK_SIZE = 24

@@ -15,9 +15,9 @@ from probes.observers.cilium.addressing import encapsulation_of
 from probes.observers.cilium.api import AgentPod, all_agents, ask_agents, config_map
 from probes.observers.control_plane.workloads import observe_workload
 from probes.observers.routing.kernel import MAIN_TABLE, observe_kernels
-from probes.runtime.deploy import ProbeSet
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CILIUM_CONFIG, CILIUM_DAEMON_SET, CILIUM_DEPLOYMENTS, CILIUM_NAMESPACE
+from probes.runtime.probe_pods import ProbeSet
 
 STATUS = {"status": '"$cilium" status -o json'}
 WORKLOADS = (("daemonsets", CILIUM_DAEMON_SET), *(("deployments", name) for name in CILIUM_DEPLOYMENTS))

@@ -8,9 +8,9 @@ from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.observers.cilium.api import agents_of, ask_agent, config_map
 from probes.observers.dns.resolution import observe_forwards
-from probes.runtime.deploy import ProbeSet
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CILIUM_CONFIG
+from probes.runtime.probe_pods import ProbeSet
 
 STATUS = {"status": '"$cilium" status -o json'}
 ASKED_AT_MOST = 3

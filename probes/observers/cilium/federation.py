@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
-from analysis.core.plan import Plan
+from analysis.core.plan import Plan, mesh_name
 from analysis.facts import Federation, Gap, KnownIdentity, KnownNode, NodeHealth, RemoteCluster
 from analysis.parsers.cilium import (
     IDENTITY_BITS,
@@ -27,7 +27,6 @@ from analysis.parsers.cilium import (
     parse_nodes,
     parse_status,
 )
-from analysis.routing.expected import mesh_name
 from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.observers.cilium.api import AgentPod, Answer, agent_on, all_agents, ask_agent, ask_agents
@@ -37,8 +36,8 @@ from probes.observers.cilium.kvstoremesh import observe_readers
 from probes.observers.cilium.services import GLOBAL, observe_services
 from probes.observers.cilium.settings import READ_SETTINGS, StoreSetting, read_files, read_settings
 from probes.observers.control_plane.global_service import declare_service, try_service, withdraw_service
-from probes.runtime.deploy import ProbePod, ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 T = TypeVar("T")
 

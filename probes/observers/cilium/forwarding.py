@@ -21,8 +21,8 @@ from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.observers.cilium.api import AgentPod, Answer, agent_on, all_agents, ask_agent, ask_agents, ipcache_question
 from probes.observers.routing.kernel import MAIN_TABLE, observe_kernels
-from probes.runtime.deploy import ProbePod, ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 HOST_DEVICE = "cilium_host"
 TUNNEL_DEVICES = {Encapsulation.VXLAN: "cilium_vxlan", Encapsulation.GENEVE: "cilium_geneve"}

@@ -11,9 +11,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TypeAlias
 
 from analysis.core.formatting import NodeKey
-from analysis.core.plan import Plan
+from analysis.core.plan import Plan, mesh_name
 from analysis.parsers.cilium import ListedIdentity
-from analysis.routing.expected import mesh_name
 from probes.runtime.polling import poll
 
 Listings: TypeAlias = Mapping[NodeKey, Sequence[ListedIdentity]]

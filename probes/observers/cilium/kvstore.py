@@ -17,7 +17,7 @@ from functools import partial
 from ipaddress import IPv4Address
 from typing import Any
 
-from analysis.core.plan import Plan
+from analysis.core.plan import Plan, mesh_name, regions_by_mesh_name
 from analysis.facts import (
     Access,
     AccessTrial,
@@ -29,7 +29,6 @@ from analysis.facts import (
     StoreKnock,
 )
 from analysis.parsers.cilium import StoreEntries, count_store
-from analysis.routing.expected import mesh_name, regions_by_mesh_name
 from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.observers.cilium.api import AgentPod, Answer, ask_agent
@@ -46,8 +45,8 @@ from probes.observers.tls.handshakes import (
     tls_operation,
 )
 from probes.runtime.agent_client import ask_probe
-from probes.runtime.deploy import ProbePod, ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 WITHIN = timedelta(seconds=30)
 ANSWER_WITHIN_S = 8

@@ -16,10 +16,10 @@ from datetime import timedelta
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509 import Certificate
 
+from analysis.core.plan import mesh_name
 from analysis.facts import Gap, RemoteSetting
 from analysis.parsers.cilium import RemoteStatus, parse_remotes
 from analysis.parsers.kvstoremesh import StoreReport, parse_report
-from analysis.routing.expected import mesh_name
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
 from probes.observers.cilium.api import Answer, cilium_pods

@@ -15,9 +15,10 @@ from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
 from probes.observers.cilium.api import AgentPod, agent_on, ask_agent, config_map
 from probes.observers.control_plane.global_service import Kind
-from probes.runtime.deploy import OWNED, ProbePod
+from probes.runtime.deploy import OWNED
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CILIUM_CONFIG
+from probes.runtime.probe_pods import ProbePod
 
 SERVICES = {"services": '"$cilium" service list -o json'}
 GLOBAL_ANNOTATIONS = ("service.cilium.io/global", "io.cilium/global-service")

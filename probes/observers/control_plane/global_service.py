@@ -17,14 +17,15 @@ from typing import Any
 from tenacity import wait_exponential
 
 from analysis.control_plane.global_services import followed_clusters
+from analysis.core.plan import mesh_name
 from analysis.facts import BalanceTrial, Gap, ProbeOutcome, RemoteCluster
-from analysis.routing.expected import mesh_name
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
 from probes.runtime.agent_client import ask_probe, column
-from probes.runtime.deploy import ROLE, RUN, TCP_PORT, ProbePod, ProbeSet, owned_service, pod_name, pod_path
+from probes.runtime.deploy import ROLE, RUN, TCP_PORT, owned_service, pod_name, pod_path
 from probes.runtime.mesh import Mesh
 from probes.runtime.polling import poll
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 PART = "balance"
 """The part of the facts that gaps about our service name."""

@@ -13,8 +13,8 @@ from analysis.facts import Gap, ProbeOutcome, StoreKnock
 from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.runtime.agent_client import ask_probe, column
-from probes.runtime.deploy import ProbePod, ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 KNOCK_TIMEOUT_S = 3.0
 WITHIN = timedelta(seconds=20)

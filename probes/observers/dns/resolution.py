@@ -46,12 +46,12 @@ from kube.errors import ApiError, ProbeError
 from probes.observers.formation.members import is_member
 from probes.observers.inventory import read_node
 from probes.observers.load_balancers import balancer_addresses
-from probes.observers.reachability.paths import first_on_each_node
 from probes.observers.underlay.nodes import public_nodes
 from probes.runtime.agent_client import ask_probe
-from probes.runtime.deploy import ProbePod, ProbeSet, ipv4_of, is_ready
+from probes.runtime.deploy import ipv4_of, is_ready
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import COREDNS_CONFIG, COREDNS_CUSTOM, DNS_NAMESPACE
+from probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 from probes.runtime.vantage_point import outposts, run_agent_at
 
 TIMEOUT_S = 3.0

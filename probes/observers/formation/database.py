@@ -15,8 +15,8 @@ from kube.errors import ProbeError
 from probes.database.factory import open_database
 from probes.database.tunnel import Tunnels
 from probes.observers.formation.workloads import database_container
-from probes.runtime.deploy import ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbeSet
 
 if TYPE_CHECKING:
     from probes.database.cockroachdb.init import Shell

@@ -27,8 +27,9 @@ from kube.errors import ProbeError
 from probes.observers.formation.capacity import CPU, MEMORY, read_rooms, requested, whole
 from probes.observers.formation.members import is_member
 from probes.observers.observer import joined
-from probes.runtime.deploy import ProbeSet, is_ready
+from probes.runtime.deploy import is_ready
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbeSet
 
 RBAC = "/apis/rbac.authorization.k8s.io/v1"
 DEFAULT_CLASS = (

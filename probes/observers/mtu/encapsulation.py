@@ -39,11 +39,10 @@ from kube.errors import ProbeError
 from probes.observers.inventory import read_node
 from probes.observers.mtu.capture import capture_filter, dissect, pcap
 from probes.observers.mtu.crafted_packets import IP_IN_IP, UDP, datagram, wrapped
-from probes.observers.reachability.paths import first_on_each_node
 from probes.observers.underlay.nodes import public_nodes
 from probes.runtime.agent_client import Operation, column, run_probe
-from probes.runtime.deploy import ProbePod, ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 from probes.runtime.vantage_point import outposts, run_agent_at
 
 MOST_PAIRS = 400

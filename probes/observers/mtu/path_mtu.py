@@ -11,11 +11,10 @@ from typing import Any
 from analysis.facts import BulkTransfer, Gap, Mtu, PathMtu, Refusal
 from kube.cluster import Cluster
 from kube.errors import ProbeError
-from probes.observers.reachability.paths import first_on_each_node
 from probes.observers.reachability.performance import ends_of_regions
 from probes.runtime.agent_client import AgentRun, run_agent
-from probes.runtime.deploy import ProbePod, ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 FLOOR = 512
 """Bytes. What does not let these pass is no question of size."""

@@ -19,8 +19,8 @@ from probes.observers.policy.port_scan import SweepWidth, sweep
 from probes.observers.policy.propagation import try_changes
 from probes.observers.policy.spoofing import try_disguises
 from probes.observers.policy.witnesses import probe_witnesses
-from probes.runtime.deploy import ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbeSet
 
 
 def observe_enforcement(mesh: Mesh, probe_set: ProbeSet) -> Enforcement:

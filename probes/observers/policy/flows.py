@@ -18,8 +18,8 @@ from analysis.policy.judges.observed import Fate, tried_flows
 from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.runtime.agent_client import AgentRun, Operation, column, run_agent
-from probes.runtime.deploy import ProbePod
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod
 
 TIMEOUT_S = 1.3
 """Long enough for one more SYN by the kernel (after 1 s). What is dropped is dropped without a word."""

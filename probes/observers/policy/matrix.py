@@ -13,8 +13,9 @@ from kube.errors import ProbeError
 from probes.observers.dns.service import DNS_PORT, IDENTIFYING_NAME
 from probes.observers.policy.flows import Flow, Side
 from probes.observers.policy.pods import ARBITRARY, Actor, Cast
-from probes.runtime.deploy import OWNED, ProbeSet, ipv4_of
+from probes.runtime.deploy import OWNED, ipv4_of
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbeSet
 
 MEMBERS = 2
 """Real pods of a role in each region that are knocked at."""

@@ -8,7 +8,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from kube.cluster import Cluster, KubeObject
-from probes.runtime.deploy import ProbePod, owned_service
+from probes.runtime.deploy import owned_service
+from probes.runtime.probe_pods import ProbePod
 
 SELECTED = "meshproof/pod"
 """The label by which the Service knows its pod: nobody else wears it with that value."""

@@ -27,16 +27,17 @@ from analysis.formation.members import database_of
 from analysis.policy.judges.labels import database_pods
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ApiError, ProbeError, suppress_status
-from probes.observers.calico.api import VERSIONS, calico_group, calico_objects
 from probes.observers.cilium.api import cilium_objects, cilium_pods, config_map
 from probes.observers.observer import joined
 from probes.observers.policy.admission import offer_again
 from probes.observers.policy.pods import PART
 from probes.observers.policy.remote_endpoints import read_federation, read_identities, read_network_sets
 from probes.observers.policy.removal import is_temporary
-from probes.runtime.deploy import ROLE, ProbeSet, ipv4_of
+from probes.runtime.calico_api import VERSIONS, calico_group, calico_objects
+from probes.runtime.deploy import ROLE, ipv4_of
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CILIUM_CONFIG
+from probes.runtime.probe_pods import ProbeSet
 
 BUILT_IN_KINDS = (
     ("networking.k8s.io/v1", "networkpolicies", "NetworkPolicy"),

@@ -23,9 +23,9 @@ from kube.cluster import Cluster, KubeObject
 from kube.errors import ApiError, ProbeError
 from probes.observers.policy.node_ports import SELECTED, NodePorts, open_node_ports
 from probes.runtime import deploy
-from probes.runtime.deploy import ProbePod, ProbeSet
 from probes.runtime.listeners import open_doors
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 from probes.runtime.selectors import pod_selectors
 
 NODE_PORTS = "node-ports"

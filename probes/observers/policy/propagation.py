@@ -23,8 +23,8 @@ from probes.observers.policy.matrix import Scene, side_of
 from probes.observers.policy.pods import ARBITRARY, Actor, Cast, enter, new_actor, ports_to_try, remove
 from probes.runtime import deploy
 from probes.runtime.agent_client import ROUND_MARK, Operation, run_agent
-from probes.runtime.deploy import ProbePod, ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 from probes.runtime.selectors import pod_selectors
 
 HOLD_EVERY_S = 0.1

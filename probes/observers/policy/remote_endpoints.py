@@ -6,15 +6,14 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
 from ipaddress import AddressValueError, IPv4Network, NetmaskValueError
 
-from analysis.core.plan import DATABASE, Plan, PolicyPlan, RegionPlan
+from analysis.core.plan import DATABASE, Plan, PolicyPlan, RegionPlan, mesh_name
 from analysis.facts import Gap, Policies, PolicyEndpoint, RemoteKnowledge
 from analysis.parsers.cilium import AgentStatus, parse_ipcache, parse_status
-from analysis.routing.expected import mesh_name
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ApiError, ProbeError
-from probes.observers.calico.api import calico_group, calico_objects
 from probes.observers.calico.federation import NO_TYPHA, meant_cluster, remote_configurations, typha_words
 from probes.observers.cilium.api import AgentPod, Answer, all_agents, ask_agents, ipcache_of
+from probes.runtime.calico_api import calico_group, calico_objects
 from probes.runtime.mesh import Mesh
 
 

@@ -20,9 +20,9 @@ from probes.observers.policy.matrix import side_of
 from probes.observers.policy.node_ports import SELECTED
 from probes.observers.policy.pods import ARBITRARY, enter, new_actor, nodes_of, remove
 from probes.runtime import deploy
-from probes.runtime.deploy import ProbePod, ProbeSet
 from probes.runtime.mesh import Mesh
 from probes.runtime.polling import poll
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 CONTROL_PORT = deploy.TCP_PORT
 """The only TCP port that the temporary policy allows: the positive control of its denials."""

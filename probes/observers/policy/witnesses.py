@@ -20,9 +20,9 @@ from kube.errors import ProbeError
 from probes.observers.policy.flows import Flow, Side, try_flows
 from probes.observers.policy.matrix import Scene, side_of
 from probes.observers.policy.pods import ARBITRARY, DOORS_WITHIN, LIFE, Actor, enter, new_actor, nodes_of, remove
-from probes.runtime.deploy import ProbeSet
 from probes.runtime.listeners import open_doors
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbeSet
 
 MAX_PODS = 6
 """Pods that one run creates for witnesses."""

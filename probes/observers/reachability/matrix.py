@@ -13,8 +13,8 @@ from analysis.reachability.sampling import choose_pairs
 from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.runtime.agent_client import AgentRun, Operation, column, run_agent
-from probes.runtime.deploy import ProbePod, ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 TIMEOUT_S = 3.0
 """Long enough for one more SYN by the kernel (after 1 s), and for three datagrams."""

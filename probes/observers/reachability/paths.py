@@ -15,8 +15,9 @@ from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.observers.dns.service import DNS_PORT, IDENTIFYING_NAME
 from probes.runtime.agent_client import AgentRun, Operation, column, run_agent
-from probes.runtime.deploy import ProbePod, ProbeSet, ipv4_of, is_ready
+from probes.runtime.deploy import ipv4_of, is_ready
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 TIMEOUT_S = 3.0
 TRIES = 3
@@ -66,14 +67,6 @@ def observe_paths(mesh: Mesh, probe_set: ProbeSet) -> Paths:
             else:
                 services += read_services(plan, endpoints, pod, batch)
     return Paths(tuple(services), tuple(egress), tuple(gaps))
-
-
-def first_on_each_node(probe_set: ProbeSet) -> list[ProbePod]:
-    """One probe pod per node."""
-    found: dict[tuple[str, str], ProbePod] = {}
-    for pod in probe_set.on_pods():
-        found.setdefault((pod.region, pod.node), pod)
-    return list(found.values())
 
 
 def dns_endpoint(cluster: Cluster) -> IPv4Address | None:

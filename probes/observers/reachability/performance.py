@@ -11,10 +11,9 @@ from typing import Any
 from analysis.facts import Gap, PathQuality, ProbeOutcome, RegionPairQuality
 from kube.cluster import Cluster
 from kube.errors import ProbeError
-from probes.observers.reachability.paths import first_on_each_node
 from probes.runtime.agent_client import Operation, column, run_agent, run_probe
-from probes.runtime.deploy import ProbePod, ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 SAMPLES = 20
 TIMEOUT_S = 1.0

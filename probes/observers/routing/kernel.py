@@ -12,8 +12,8 @@ from analysis.facts import FibRoute, Forwarding, Gap, Link
 from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.runtime.agent_client import run_agent
-from probes.runtime.deploy import ProbePod, ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 WITHIN = timedelta(seconds=20)
 MAIN_TABLE, LOCAL_TABLE = 254, 255

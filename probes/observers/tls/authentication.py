@@ -27,8 +27,8 @@ from probes.observers.formation.members import Member
 from probes.observers.tls.certificates import describe, forged_credential
 from probes.observers.tls.handshakes import HTTP2_PREFACE, HTTP2_SETTINGS, ClientCredential
 from probes.runtime.agent_client import ask_probe
-from probes.runtime.deploy import ProbePod, ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 TIMEOUT_S = 5.0
 WITHIN = timedelta(seconds=45)

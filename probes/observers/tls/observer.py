@@ -17,8 +17,8 @@ from probes.observers.tls.authentication import observe_entrances
 from probes.observers.tls.certificates import describe
 from probes.observers.tls.handshakes import load_certificates
 from probes.observers.tls.secrets import observe_files, observe_secrets
-from probes.runtime.deploy import ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbeSet
 
 
 def observe_tls(mesh: Mesh, probe_set: ProbeSet) -> Tls:

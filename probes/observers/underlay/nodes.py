@@ -42,8 +42,8 @@ from probes.observers.inventory import observe_inventory
 from probes.observers.underlay.sysctl import MODULE, SCRIPT, parse_persistence
 from probes.runtime.agent_client import AgentRun, Operation, column, run_probe
 from probes.runtime.clocks import read_rounds
-from probes.runtime.deploy import ProbePod, ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 from probes.runtime.vantage_point import connect_from_runner, outposts, run, run_agent_at, uses_ssh
 
 HOPS = 8

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import Annotated, Literal
+from typing import Annotated, Literal, get_args
 
 from pydantic import Field, StrictBool
 
-from provision.bootstrap.spec import ClusterSpec, Distribution
+from provision.cluster_spec import ClusterSpec, Distribution
 from provision.environment.sections.section import Section
 from provision.environment.values import (
     Address,
@@ -117,6 +117,6 @@ class SshSettings(ProvisionedSettings):
     hosts: tuple[SshHost, ...] = Field(description="the machines; the first of each region is its control plane")
 
 
-ProviderSettings = Annotated[
-    AttachSettings | LabSettings | AwsSettings | AzureSettings | SshSettings, Field(discriminator="kind")
-]
+_AnySettings = AttachSettings | LabSettings | AwsSettings | AzureSettings | SshSettings
+ProviderSettings = Annotated[_AnySettings, Field(discriminator="kind")]
+PROVIDER_KINDS = tuple(get_args(model.model_fields["kind"].annotation)[0] for model in get_args(_AnySettings))

@@ -8,8 +8,9 @@ from time import monotonic
 from typing import Any
 
 from provision.cloud.ec2 import NO_RESPONSE, NOT_FOUND, AwsError, Ec2, Json, tags_of
+from provision.cloud.tags import RUN_TAG
 from provision.errors import ProvisionError
-from provision.infrastructure import RUN_TAG, Resource, is_managed
+from provision.infrastructure import Resource, is_managed
 from provision.infrastructure.state import Run
 
 VISIBLE_WITHIN = 30.0

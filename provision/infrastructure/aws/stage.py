@@ -12,8 +12,8 @@ from typing import TypeVar
 
 from analysis.core.plan import Encapsulation, Plan
 from analysis.underlay.security_groups.flow_sets import ANYWHERE
-from provision.bootstrap.spec import Host
 from provision.cloud.ec2 import Ec2, Json, tags_of
+from provision.cluster_spec import Host
 from provision.environment.sections.provider import AwsSettings
 from provision.errors import ProvisionError
 from provision.infrastructure import GIB, SSH_USER, Resource, planned_nodes, public_keys

@@ -9,13 +9,13 @@ from functools import partial
 from typing import TypeVar
 
 from analysis.core.plan import Plan, RegionPlan
-from provision.bootstrap.spec import Host
 from provision.cloud.az import Az
+from provision.cloud.tags import RUN_TAG
+from provision.cluster_spec import Host
 from provision.environment.sections.provider import AzureSettings
 from provision.errors import ProvisionError
 from provision.infrastructure import (
     GIB,
-    RUN_TAG,
     SSH_USER,
     Resource,
     is_managed,

@@ -14,10 +14,10 @@ import pytest
 from analysis.core.plan import DATABASE, Waiver
 from analysis.core.verdict import Outcome
 from analysis.core.waivers import apply_waivers
+from analysis.diagnosis.policy_disagreements import find_disagreements
 from analysis.facts import Gap, Party, PolicyEndpoint, PolicyObject, ProbeOutcome, WitnessProbe
 from analysis.policy.judges.allowed import judge_clients, judge_console_port, judge_database_ports
 from analysis.policy.judges.denied import judge_destinations, judge_other_ports, judge_strangers
-from analysis.policy.judges.disagreement import find_disagreements
 from analysis.policy.judges.propagation import judge_new_connections
 from tests.unit.analysis.policy.judges import policy_world as world
 from tests.unit.analysis.policy.judges.policy_world import EAST, MIDDLE, PARTICIPANTS, PLAN, REGIONS, WEST

@@ -6,7 +6,7 @@ import pytest
 
 from gathering import live as source
 from provision.outages import OutageError
-from provision.provider import NoProgress
+from provision.progress import NoProgress
 from tests.unit.gathering.test_live import did, run
 from tests.unit.gathering.test_live import source as live_source
 

@@ -18,8 +18,10 @@ from lab.topology import aws_calico
 from probes.runtime import deploy, preflight
 from probes.runtime.errors import MissingPermissions
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbeSet
 from provision.errors import ProvisionError
-from provision.provider import NoProgress, resolve_environment
+from provision.progress import NoProgress
+from provision.provider import resolve_environment
 from storage.run_folder import Run, instrument_retries
 from storage.selection import SelectedCheck, Selection
 from storage.serialization import to_json
@@ -64,7 +66,7 @@ def run(tmp_path, monkeypatch) -> Run:
 def did(monkeypatch) -> list[str]:
     """What was done, in order, with probes that need no cluster."""
     did: list[str] = []
-    placed = deploy.ProbeSet("run-1", "meshproof", "2030-01-01T00:00:00+00:00", ())
+    placed = ProbeSet("run-1", "meshproof", "2030-01-01T00:00:00+00:00", ())
 
     def note(what: str, result: object = None) -> Callable[..., object]:
         return lambda *_: (did.append(what), result)[1]

@@ -3,7 +3,7 @@
 import pytest
 
 from gathering.replay import Recording, RecordingError, record
-from provision.provider import NoProgress
+from provision.progress import NoProgress
 from storage.manifest import write_manifest
 from storage.run_folder import begin_run
 

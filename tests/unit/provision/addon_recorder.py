@@ -13,7 +13,7 @@ import yaml
 from analysis.core.fleet import ClusterHandle
 from provision.addons.stage import install_addons
 from provision.environment.model import Environment
-from provision.provider import NoProgress
+from provision.progress import NoProgress
 from provision.steps import StepContext, StepRunner
 from tests.cases.field_files.fake_cluster import merged
 

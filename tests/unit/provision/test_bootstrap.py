@@ -14,10 +14,10 @@ import yaml
 
 from provision.bootstrap.cluster import bootstrap
 from provision.bootstrap.kubeadm import init_configuration
-from provision.bootstrap.spec import ClusterSpec, Distribution, Host
 from provision.bootstrap.ssh import SCRIPTS, Remote
+from provision.cluster_spec import ClusterSpec, Distribution, Host
 from provision.errors import ProvisionError
-from provision.provider import NoProgress
+from provision.progress import NoProgress
 from provision.steps import StepContext
 
 HOSTS = tuple(Host(f"n{index}", "127.0.0.1", IPv4Address("10.0.1.10") + index) for index in range(4))

@@ -5,7 +5,7 @@ import threading
 import pytest
 
 from provision.errors import CompoundError
-from provision.provider import NoProgress
+from provision.progress import NoProgress
 from provision.steps import Step, StepError, StepRunner
 
 

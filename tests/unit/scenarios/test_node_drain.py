@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from probes.runtime import preflight
-from probes.runtime.deploy import ProbePod
+from probes.runtime.probe_pods import ProbePod
 from scenarios.node_drain import Drain
 
 TAINTS = [{"key": "dedicated", "effect": "NoSchedule"}, {"key": "node.kubernetes.io/unschedulable"}]

@@ -15,8 +15,8 @@ from analysis.routing.convergence import judge_followed
 from kube.errors import ProbeError
 from lab.topology import aws_calico
 from probes.runtime import polling
-from probes.runtime.deploy import ProbePod, ProbeSet
 from probes.runtime.polling import poll
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 from scenarios import pod_churn as module
 from scenarios.pod_churn import Churn
 

@@ -5,10 +5,9 @@ from dataclasses import replace
 from analysis.control_plane.datastore import judge_common_authority, judge_remote_access
 from analysis.control_plane.global_services import judge_global_services
 from analysis.control_plane.health import judge_same_datapath
-from analysis.core.plan import DatabasePlan
+from analysis.core.plan import DatabasePlan, mesh_name
 from analysis.core.verdict import Outcome
 from analysis.facts import Access, GlobalService
-from analysis.routing.expected import mesh_name
 from tests.unit.analysis.cilium_world import perfect_cilium
 
 WORLD = perfect_cilium()

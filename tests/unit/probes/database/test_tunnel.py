@@ -15,8 +15,8 @@ from analysis.core.fleet import Capability, DatabaseAccess, Fleet
 from analysis.core.plan import DatabasePlan
 from lab.topology import aws_calico
 from probes.database.tunnel import Tunnels
-from probes.runtime.deploy import ProbePod, ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 EAST = "us-east-1"
 V4_ONLY = ("v4.channel.k8s.io",)

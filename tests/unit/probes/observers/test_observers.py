@@ -25,7 +25,7 @@ from probes.observers.reachability.paths import dns_endpoint, identifying_name, 
 from probes.observers.reachability.performance import Measured, compare, observe_quality, read_transfer
 from probes.observers.routing.kernel import read_links, read_routes
 from probes.runtime import deploy
-from probes.runtime.deploy import ProbePod, ProbeSet
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 CRD = "/apis/crd.projectcalico.org/v1"
 EMPTY = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())

@@ -12,6 +12,7 @@ from kube.errors import ApiError, ProbeError
 from meshproof.cli import main
 from probes.runtime import deploy, preflight
 from probes.runtime.errors import MissingPermissions
+from probes.runtime.probe_pods import ProbePod
 
 NAMESPACE = "/api/v1/namespaces/meshproof"
 PODS = f"{NAMESPACE}/pods"
@@ -152,7 +153,7 @@ def test_the_sweep_takes_a_namespace_that_a_crashed_run_made(mesh, cluster):
 
 
 def test_pod_probes_stay_within_the_restricted_policy(mesh):
-    pod = deploy.ProbePod("us-east-1", "east-1", "meshproof", "p", on_host=False)
+    pod = ProbePod("us-east-1", "east-1", "meshproof", "p", on_host=False)
     spec = deploy.pod_manifest(mesh.fleet, pod, "run", "2026-11-22T10:00:00+00:00")["spec"]
     security = spec["containers"][0]["securityContext"]
     assert spec["securityContext"]["runAsNonRoot"] is True
@@ -165,7 +166,7 @@ def test_pod_probes_stay_within_the_restricted_policy(mesh):
 
 
 def test_host_probes_run_on_every_node_with_one_capability(mesh):
-    pod = deploy.ProbePod("us-east-1", "east-1", "meshproof", "p", on_host=True)
+    pod = ProbePod("us-east-1", "east-1", "meshproof", "p", on_host=True)
     spec = deploy.pod_manifest(mesh.fleet, pod, "run", "2026-11-22T10:00:00+00:00")["spec"]
     assert spec["hostNetwork"] is True
     assert spec["tolerations"] == [{"operator": "Exists"}]
@@ -179,7 +180,7 @@ def test_without_leave_no_probe_uses_the_nodes_network(make_mesh, cluster):
 
 def test_pull_secret_and_image_are_the_user_s(mesh):
     fleet = replace(mesh.fleet, probe_image="registry.example/python:3.12", probe_pull_secret="pull")
-    pod = deploy.ProbePod("us-east-1", "east-1", "meshproof", "p", on_host=False)
+    pod = ProbePod("us-east-1", "east-1", "meshproof", "p", on_host=False)
     spec = deploy.pod_manifest(fleet, pod, "run", "")["spec"]
     assert spec["containers"][0]["image"] == "registry.example/python:3.12"
     assert spec["imagePullSecrets"] == [{"name": "pull"}]

@@ -8,6 +8,7 @@ from kube.errors import ApiError, ProbeError
 from probes.observers.policy import pods
 from probes.observers.policy.removal import is_temporary, isolated
 from probes.runtime import deploy, preflight
+from probes.runtime.probe_pods import ProbeSet
 
 LABELS = {"app": "cockroachdb"}
 SELECTING = {
@@ -36,7 +37,7 @@ def add(cluster, path, spec):
 
 def create_database_pod(mesh):
     actor = pods.new_actor(mesh.fleet, "us-east-1", "node", DATABASE)
-    return actor.pod, pods.enter(mesh, deploy.ProbeSet("run", "meshproof", "", ()), [actor], [])[1]
+    return actor.pod, pods.enter(mesh, ProbeSet("run", "meshproof", "", ()), [actor], [])[1]
 
 
 @pytest.mark.parametrize("path", SELECTING)

@@ -15,7 +15,7 @@ from lab.topology import aws_calico
 from meshproof.cli import main
 from provision.cloud.aws import ask_aws
 from provision.cloud.aws_facts import networks_of
-from provision.cloud.file import read_cloud_file
+from provision.environment.cloud_facts import read_cloud_file
 from provision.environment.model import Environment
 from provision.environment.sections.provider import AttachSettings
 from provision.errors import ProvisionError

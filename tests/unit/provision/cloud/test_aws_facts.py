@@ -11,7 +11,7 @@ import pytest
 from analysis.core.verdict import Outcome
 from lab.topology import aws_calico
 from meshproof.cli import main
-from provision.cloud.file import read_cloud_file
+from provision.environment.cloud_facts import read_cloud_file
 from provision.environment.model import Environment
 from provision.environment.sections.provider import AttachSettings
 from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_of

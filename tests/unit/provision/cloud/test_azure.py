@@ -14,7 +14,7 @@ from analysis.core.verdict import Outcome
 from lab.topology import azure_cilium
 from meshproof.cli import main
 from provision.cloud import azure
-from provision.cloud.file import read_cloud_file
+from provision.environment.cloud_facts import read_cloud_file
 from provision.environment.model import Environment
 from provision.environment.sections.provider import AttachSettings
 from provision.environment.sections.regions import Underlay

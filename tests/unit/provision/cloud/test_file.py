@@ -10,7 +10,7 @@ import pytest
 from analysis.core.verdict import Outcome
 from analysis.facts import Networks
 from lab.topology import aws_calico
-from provision.cloud.file import read_cloud_file
+from provision.environment.cloud_facts import read_cloud_file
 from provision.environment.errors import EnvironmentFileError
 from storage.serialization import from_json
 from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_of

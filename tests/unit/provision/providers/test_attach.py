@@ -25,7 +25,8 @@ from analysis.facts import Gap
 from provision.environment.model import Environment
 from provision.errors import ProvisionError, UnreachableError
 from provision.identity import CNI_GROUPS, FOLLOWED
-from provision.provider import NoProgress, allow_disruption, provider_for
+from provision.progress import NoProgress
+from provision.provider import allow_disruption, provider_for
 from provision.providers.lab import lab_environment
 
 REGIONS = ("us-east-1", "us-east-2", "us-west-1")

@@ -14,8 +14,8 @@ import pytest
 from analysis.core.fleet import ClusterHandle, Fleet
 from kube.errors import ProbeError
 from probes.runtime.agent_client import COMMAND, ROUND_MARK, agent_program, framed
-from probes.runtime.deploy import ProbeSet
 from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbeSet
 from scenarios.survival.monitor import ProbeLookout, Rounds, Seen
 from tests.unit.scenarios.survival.double import PLAN, REGIONS, MemoryDatabase
 

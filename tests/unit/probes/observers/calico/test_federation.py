@@ -9,7 +9,8 @@ from kube.errors import ApiError
 from probes.observers.calico.components import observe_components, read_datapath, read_tigera_status
 from probes.observers.calico.federation import observe_federation, read_door, read_remote, read_words
 from probes.observers.calico.services import CHOSEN, FEDERATED, SELECTOR, SLICES, observe_services
-from probes.runtime.deploy import OWNED, ProbePod, ProbeSet
+from probes.runtime.deploy import OWNED
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 EAST, OHIO = "us-east-1", "us-east-2"
 EMPTY = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())

@@ -6,9 +6,9 @@ from datetime import timedelta
 import pytest
 
 from analysis.control_plane.sync import judge_known_identities
+from analysis.core.plan import mesh_name
 from analysis.core.verdict import Outcome
 from analysis.parsers.cilium import ListedIdentity
-from analysis.routing.expected import mesh_name
 from probes.observers.cilium.identities import missing_identities
 from tests.unit.analysis.cilium_world import perfect_cilium
 

@@ -30,7 +30,7 @@ from probes.observers.control_plane.global_service import declare_service, try_s
 from probes.observers.policy.remote_endpoints import read_identities
 from probes.observers.tls.handshakes import throwaway_credential
 from probes.runtime import deploy
-from probes.runtime.deploy import ProbePod, ProbeSet
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 from scenarios.control_plane_outage import knows_address
 from scenarios.global_service import SpanningService
 

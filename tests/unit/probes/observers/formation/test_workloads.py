@@ -15,7 +15,7 @@ from probes.observers.formation.workloads import (
     read_stateful_sets,
     read_storage_classes,
 )
-from probes.runtime.deploy import ProbeSet
+from probes.runtime.probe_pods import ProbeSet
 
 A, B = "us-east-1", "us-east-2"
 GIB = 1 << 30

@@ -6,7 +6,7 @@ import pytest
 
 from analysis.core.plan import Encapsulation
 from probes.observers.mtu import encapsulation
-from probes.runtime.deploy import ProbePod
+from probes.runtime.probe_pods import ProbePod
 
 
 def pods(**sizes):

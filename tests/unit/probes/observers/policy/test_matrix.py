@@ -9,7 +9,7 @@ from analysis.facts import Participant, Party, Way
 from probes.observers.policy.flows import Side
 from probes.observers.policy.matrix import Scene
 from probes.observers.policy.pods import ARBITRARY, ports_to_try
-from probes.runtime.deploy import ProbePod
+from probes.runtime.probe_pods import ProbePod
 
 POLICY = PolicyPlan(
     roles=(

@@ -10,7 +10,7 @@ from analysis.facts import FlowTrial, Participant, Party, ProbeOutcome
 from probes.observers.policy.flows import Side, Tried
 from probes.observers.policy.matrix import Scene
 from probes.observers.policy.nodeport_bypass import _detours, try_node_ports
-from probes.runtime.deploy import ProbePod
+from probes.runtime.probe_pods import ProbePod
 
 SQL, OTHER = 26257, 5432
 POLICY = PolicyPlan(

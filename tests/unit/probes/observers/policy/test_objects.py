@@ -24,7 +24,7 @@ from probes.observers.policy.pods import PART
 from probes.observers.policy.remote_endpoints import read_network_sets
 from probes.observers.policy.spoofing import NO_DISGUISES
 from probes.runtime import deploy
-from probes.runtime.deploy import ProbePod, ProbeSet
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 EMPTY = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())
 CRD = "/apis/crd.projectcalico.org/v1"

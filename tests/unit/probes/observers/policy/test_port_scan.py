@@ -13,7 +13,7 @@ from probes.observers.policy.flows import Side
 from probes.observers.policy.matrix import Scene
 from probes.observers.policy.port_scan import SweepWidth, sweep
 from probes.runtime.agent_client import AgentRun
-from probes.runtime.deploy import ProbePod
+from probes.runtime.probe_pods import ProbePod
 
 SQL = 26257
 POLICY = PolicyPlan((PolicyRole("database", "app", "db"),), (AllowedFlow("database", "database", (SQL,)),))

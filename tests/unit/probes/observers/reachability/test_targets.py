@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import permutations
 
 from probes.observers.reachability.matrix import choose_targets
-from probes.runtime.deploy import ProbePod
+from probes.runtime.probe_pods import ProbePod
 
 PROBES = [
     ProbePod(region, node, "meshproof", f"{node}-{suffix}", on_host=suffix == "host")

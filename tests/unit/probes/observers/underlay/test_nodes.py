@@ -35,7 +35,7 @@ from probes.observers.underlay.nodes import (
 )
 from probes.observers.underlay.sysctl import parse_persistence
 from probes.quantity import parse_quantity
-from probes.runtime.deploy import ProbePod
+from probes.runtime.probe_pods import ProbePod
 
 A = Endpoint("east", "east-1", "east-1", IPv4Address("10.0.1.10"), True)
 B = Endpoint("west", "west-1", "west-1", IPv4Address("10.1.1.10"), True)

@@ -8,6 +8,9 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from urllib.parse import urlsplit
 
+FIRST_NODE = 10
+"""Offset of the first node in its subnet. AWS and Azure reserve offsets 0 to 3."""
+
 
 @dataclass(frozen=True)
 class Host:

@@ -12,8 +12,7 @@ from difflib import get_close_matches
 from enum import Enum
 from typing import Any, TypeAlias
 
-from analysis.policy.lint.manifests import FieldPath, dotted
-from analysis.policy.lint.problem import Complaint
+from analysis.policy.field_path import Complaint, FieldPath, dotted
 from analysis.policy.read import CALICO_GROUPS, CILIUM_GROUP, CLUSTER_POLICY_GROUP, KUBERNETES_GROUP
 
 

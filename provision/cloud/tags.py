@@ -1,0 +1,5 @@
+"""The tags that mark cloud resources as ours, or as opted in to outages."""
+
+ENVIRONMENT_TAG, RUN_TAG, EXPIRES_TAG = "meshproof-environment", "meshproof-run", "meshproof-expires"
+OUTAGES_TAG = "meshproof-outages"
+"""Opts a resource in to outages; the value is the environment's name. It never permits deleting the resource."""

@@ -1,0 +1,52 @@
+"""Read and validate the file that `underlay.cloud_facts` names."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from dataclasses import replace
+from pathlib import Path
+
+from pydantic import TypeAdapter, ValidationError
+
+from analysis.facts import Networks
+from provision.environment.errors import EnvironmentFileError, Problem, one_of, translate
+from provision.environment.sections.cloud import CloudFacts
+from provision.environment.yaml_document import read_yaml
+
+SAMPLE = "networks: with the networks of all regions; docs/guides/cloud-facts.md has an example"
+
+
+def read_cloud_file(path: Path, regions: Collection[str]) -> Networks:
+    """Read and check the file.
+
+    Args:
+        path: the file, YAML or JSON.
+        regions: names of the environment's regions; the file speaks of no others.
+
+    Raises:
+        EnvironmentFileError: anything is wrong with it.
+    """
+    document = read_yaml(path, sample=SAMPLE)
+    try:
+        facts = CloudFacts.model_validate(document.data)
+    except ValidationError as error:
+        problems = [translate(details, CloudFacts) for details in error.errors()]
+    else:
+        problems = list(_strange_regions(facts, regions))
+    if problems:
+        raise EnvironmentFileError(
+            path,
+            [replace(problem, line=document.line(problem.location)) for problem in problems],
+            guide="docs/guides/cloud-facts.md",
+        )
+    return TypeAdapter(Networks).validate_python(facts.model_dump())
+
+
+def _strange_regions(facts: CloudFacts, regions: Collection[str]) -> Iterator[Problem]:
+    """A region that is misspelt would count as one of which nothing is known."""
+    for kind in CloudFacts.model_fields:
+        for index, item in enumerate(getattr(facts, kind)):
+            for key in ("region", "peer_region"):
+                name = getattr(item, key, "")
+                if name and name not in regions:
+                    yield Problem((kind, index, key), "is no region of the environment", one_of(name, regions), name)
