@@ -43,10 +43,10 @@ from storage.run_folder import Run
 
 F = TypeVar("F")
 
-GATHERED_ALONE = frozenset({"quality"})
+GATHERED_ALONE = frozenset({"performance"})
 """Families that measure speed: other workers' probes meanwhile would be measured as slowness of the network."""
 
-ACROSS_REGIONS = frozenset({"quality", "mtu", "wire", "enforcement"})
+ACROSS_REGIONS = frozenset({"performance", "mtu", "encapsulation", "enforcement"})
 """Families of what passes between regions, by many trials that each would wait for an answer across a cut."""
 
 
@@ -83,12 +83,12 @@ class FactCache:
     forwarding = Family(Forwarding)
     reachability = Family(ReachabilityMatrix)
     paths = Family(Paths)
-    quality = Family(PathQuality)
+    performance = Family(PathQuality)
     components = Family(Components)
     federation = Family(Federation)
     underlay = Family(Underlay)
     mtu = Family(Mtu)
-    wire = Family(OnTheWire)
+    encapsulation = Family(OnTheWire)
     dns = Family(Dns)
     workloads = Family(Workloads)
     database = Family(Database)

@@ -53,7 +53,7 @@ _PYTEST_WITH_PEAK = (
 CONNECT = "import socket,sys;print(socket.create_connection((sys.argv[1],int(sys.argv[2])),3).makefile().readline())"
 """What one probe is without the agent: print the greeting of the listener."""
 
-MATRIX, SPEED, NETWORKS = "reachability", "quality", "networks"
+MATRIX, SPEED, NETWORKS = "reachability", "performance", "networks"
 TIMED_APART = frozenset({MATRIX, SPEED, NETWORKS, "database"})
 """Families that `facts_s` leaves out; the labs of this measurement have no database."""
 

@@ -99,7 +99,7 @@ class Stand(str, Enum):
     ROUTER = "router"
     """On the path between two regions (lab only)."""
 
-    OPERATOR = "operator"
+    OPERATOR = "admin"
     """Outside the regions, at an address that may administer them: where the suite runs, for example."""
 
     INTERNET = "internet"

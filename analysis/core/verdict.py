@@ -87,7 +87,7 @@ def conclude(
     violations: Iterable[Finding] = (),
     gaps: Iterable[Finding] = (),
     reference_gaps: Iterable[Finding] = (),
-    what: str = "things",
+    what: str = "objects",
     measured: str = "",
     cause: str | None = None,
     remedy: str | None = None,
@@ -139,9 +139,7 @@ def conclude(
         )
         # Cause and remedy are those of a violation, and none was seen.
         return Verdict(Outcome.INCONCLUSIVE, expected, observed, missing, examined, None, None, tuple(warnings))
-    # `what` is a plural noun, also where there is one of them.
-    observed = f"all {examined} {what} are as planned" if examined > 1 else f"1 of 1 {what} is as planned"
-    observed += f" ({measured})" if measured else ""
+    observed = f"{examined}/{examined} {what} conform" + (f" ({measured})" if measured else "")
     return Verdict(Outcome.MET, expected, observed, (), examined, None, None, tuple(warnings))
 
 

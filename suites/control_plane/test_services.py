@@ -30,7 +30,7 @@ def test_connections_reach_all_clusters(plan, facts, require):
 
 
 @pytest.mark.requirement("MESH-CP-018")
-def test_backends_that_are_gone_leave_in_time(plan, facts, churn, spanning_service, evidence, require):
+def test_backends_that_are_gone_leave_in_time(plan, facts, churn, global_service, evidence, require):
     lost, budget = plan.regions[-1].name, plan.budgets.convergence
     promise = (
         f"within {budget.total_seconds():g} s after the last pod of {lost} behind a service is gone, the other "
@@ -41,8 +41,8 @@ def test_backends_that_are_gone_leave_in_time(plan, facts, churn, spanning_servi
         return
     observers = followers(facts.federation, plan.regions[-1], churn.lookouts(outside=lost))
     pod = churn.start(lost, churn.standing(on_host=False, inside=lost)[-1].node)
-    if spanning_service.is_declared(lost):
-        take_a_backend_away(churn, spanning_service, pod, observers, budget)
+    if global_service.is_declared(lost):
+        take_a_backend_away(churn, global_service, pod, observers, budget)
 
     churn.keep(evidence)
     require(judge_followed(promise, churn.history))

@@ -8,18 +8,18 @@ from analysis.mtu.encapsulation import judge_encapsulated, judge_no_bare_pods, j
 @pytest.mark.requirement("NET-MTU-004")
 @pytest.mark.needs("node-probes", "packet-capture")
 def test_packets_between_clusters_are_encapsulated(plan, facts, evidence, require):
-    for name, content in pcap_files(facts.wire.captures).items():
+    for name, content in pcap_files(facts.encapsulation.captures).items():
         evidence.data(name, content)
-    require(judge_encapsulated(plan, facts.inventory, facts.wire))
+    require(judge_encapsulated(plan, facts.inventory, facts.encapsulation))
 
 
 @pytest.mark.requirement("NET-MTU-005")
 @pytest.mark.needs("node-probes", "packet-capture")
 def test_no_pod_address_is_outside(plan, facts, require):
-    require(judge_no_bare_pods(plan, facts.addressing, facts.wire))
+    require(judge_no_bare_pods(plan, facts.addressing, facts.encapsulation))
 
 
 @pytest.mark.requirement("NET-MTU-009")
 @pytest.mark.needs("node-probes", "outside")
 def test_strangers_are_refused(plan, facts, require):
-    require(judge_strangers_refused(plan, facts.wire, facts.underlay))
+    require(judge_strangers_refused(plan, facts.encapsulation, facts.underlay))

@@ -29,7 +29,7 @@ def test_new_pods_are_reachable_soon(plan, churn, evidence, require):
     )
 
 
-@pytest.mark.alone  # a pod of another check could be given the address that is to fall silent
+@pytest.mark.exclusive  # a pod of another check could be given the address that is to fall silent
 @pytest.mark.requirement("NET-POD-011")
 def test_addresses_follow_their_pods(plan, churn, evidence, require):
     region, budget = plan.regions[0], plan.budgets.pod_ready

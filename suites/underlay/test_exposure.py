@@ -21,4 +21,4 @@ def test_nobody_else_gets_in(facts, require):
 @pytest.mark.requirement("NET-UNDR-014")
 @pytest.mark.needs("node-probes", "outside", "packet-capture")
 def test_no_stranger_gets_to_a_tunnel(plan, facts, require):
-    require(judge_tunnels_closed(plan, facts.wire, facts.underlay))
+    require(judge_tunnels_closed(plan, facts.encapsulation, facts.underlay))

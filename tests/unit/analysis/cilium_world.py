@@ -150,7 +150,7 @@ def perfect_cilium(*, nodes: int = 3, pods_per_node: int = 1) -> World:
         forwarding=_forwarding(mesh),
         reachability=matrix,
         paths=_paths(mesh, matrix),
-        quality=PathQuality(
+        performance=PathQuality(
             tuple(RegionPairQuality(a.name, b.name, 50, 0.0006, 0.0004, 9e8, 1e9) for a, b in mesh.plan.ordered_pairs())
         ),
         components=_components(mesh),

@@ -753,14 +753,14 @@ PODS = [
     Fault(
         "slow pods",
         lambda w: w.edit(
-            "quality", "pairs", lambda p: replace(p, pod_rtt=0.0101), where(source_region=EAST, target_region=WEST)
+            "performance", "pairs", lambda p: replace(p, pod_rtt=0.0101), where(source_region=EAST, target_region=WEST)
         ),
         ("NET-POD-012",),
         ("us-east-1 -> us-west-1", "10.10 ms between pods", "9.70 ms above"),
     ),
     Fault(
         "throttled pods",
-        lambda w: w.edit("quality", "pairs", lambda p: replace(p, pod_throughput=2e8), where(target_region=WEST)),
+        lambda w: w.edit("performance", "pairs", lambda p: replace(p, pod_throughput=2e8), where(target_region=WEST)),
         ("NET-POD-013",),
         ("us-east-1 -> us-west-1", "200 MB/s, 20%"),
     ),

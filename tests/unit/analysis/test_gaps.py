@@ -50,7 +50,7 @@ def test_no_facts_prove_nothing():
         ("inventory", {"NET-ADDR-006", "NET-ADDR-007", "NET-ADDR-008", "NET-ADDR-012", "NET-ADDR-013", "NET-POD-014"}),
         ("configuration", {"NET-ROUTE-001", "NET-ROUTE-002", "NET-ROUTE-003", "NET-ROUTE-007", "NET-ROUTE-015"}),
         ("paths", {"NET-POD-008", "NET-POD-009"}),
-        ("quality", {"NET-POD-012", "NET-POD-013"}),
+        ("performance", {"NET-POD-012", "NET-POD-013"}),
         ("reachability", {"NET-POD-001", "NET-POD-004", "NET-POD-005"}),
     ],
 )

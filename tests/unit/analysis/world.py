@@ -68,7 +68,7 @@ class World:
     forwarding: Forwarding
     reachability: ReachabilityMatrix
     paths: Paths
-    quality: PathQuality
+    performance: PathQuality
     components: Components
     federation: Federation = field(default_factory=Federation)
     mtu: Mtu = field(default_factory=Mtu)
@@ -128,7 +128,7 @@ def perfect(*, regions: int = 3, nodes: int = 4, pods_per_node: int = 1) -> Worl
         forwarding=_forwarding(topology),
         reachability=matrix,
         paths=_paths(topology, matrix),
-        quality=PathQuality(
+        performance=PathQuality(
             tuple(
                 RegionPairQuality(a.name, b.name, 50, 0.0006, 0.0004, 9e8, 1e9)
                 for a, b in topology.plan.ordered_pairs()
