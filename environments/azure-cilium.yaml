@@ -52,7 +52,7 @@ regions:
 underlay:
   cloud: azure
   path_mtu: 1500
-  operators: [198.51.100.20/32]  # your people and pipelines; nobody else may use SSH and the API
+  administrators: [198.51.100.20/32]  # your people and pipelines; nobody else may use SSH and the API
   open_ports: [22, 6443, 30000-32767]  # rules 100, 200 and 300
   # cloud_facts: azure  # ask Azure about routes, peerings and security groups; docs/guides/cloud-facts.md
 
@@ -79,7 +79,7 @@ database:
   # How to log in. Without it, checks that need a login are not tested. `cockroach cert create-client` makes the files.
   # access:
   #   user: root
-  #   authority: ~/.meshproof/prod/ca.crt
+  #   ca_file: ~/.meshproof/prod/ca.crt
   #   certificate: ~/.meshproof/prod/client.root.crt
   #   key: ~/.meshproof/prod/client.root.key
 

@@ -126,7 +126,7 @@ class Instance:
     Attributes:
         node: name of the Kubernetes node that it is, "" when it is none.
         public_address: what the internet knows it by, None without one.
-        forwards_foreign: it may send and receive packets under other addresses than its own (source/destination check
+        ip_forwarding: it may send and receive packets under other addresses than its own (source/destination check
             off; IP forwarding on); None when not told.
         groups: names of the security groups that guard it.
     """
@@ -135,7 +135,7 @@ class Instance:
     node: str
     address: IPv4Address
     public_address: IPv4Address | None = None
-    forwards_foreign: bool | None = None
+    ip_forwarding: bool | None = None
     groups: tuple[str, ...] = ()
 
 

@@ -368,11 +368,11 @@ def judge_foreign_addresses(plan: Plan, networks: Networks, addressing: Addressi
     examined = 0
     for region in plan.regions:
         instances = [instance for instance in networks.instances if instance.region == region.name]
-        checked = [instance for instance in instances if instance.forwards_foreign is False]
+        checked = [instance for instance in instances if instance.ip_forwarding is False]
         gaps += [
             Finding(_instance(instance), "its source/destination check to be told", "the cloud has not told it")
             for instance in instances
-            if instance.forwards_foreign is None
+            if instance.ip_forwarding is None
         ]
         examined += len(instances)
         pools = [

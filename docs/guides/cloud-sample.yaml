@@ -45,7 +45,7 @@ security_groups:
   - {region: us-east-2, name: mesh-nodes, rules: *rules}
 
 instances:
-  - {region: us-east-1, node: node-1, address: 10.0.1.10, public_address: 203.0.113.10, forwards_foreign: true, groups: [mesh-nodes]}
-  - {region: us-east-1, node: node-2, address: 10.0.1.11, public_address: 203.0.113.11, forwards_foreign: true, groups: [mesh-nodes]}
-  - {region: us-east-2, node: node-1, address: 10.1.1.10, public_address: 203.0.113.20, forwards_foreign: true, groups: [mesh-nodes]}
-  - {region: us-east-2, node: node-2, address: 10.1.1.11, public_address: 203.0.113.21, forwards_foreign: true, groups: [mesh-nodes]}
+  - {region: us-east-1, node: node-1, address: 10.0.1.10, public_address: 203.0.113.10, ip_forwarding: true, groups: [mesh-nodes]}
+  - {region: us-east-1, node: node-2, address: 10.0.1.11, public_address: 203.0.113.11, ip_forwarding: true, groups: [mesh-nodes]}
+  - {region: us-east-2, node: node-1, address: 10.1.1.10, public_address: 203.0.113.20, ip_forwarding: true, groups: [mesh-nodes]}
+  - {region: us-east-2, node: node-2, address: 10.1.1.11, public_address: 203.0.113.21, ip_forwarding: true, groups: [mesh-nodes]}

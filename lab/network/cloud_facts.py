@@ -265,7 +265,7 @@ def _instances(state: RouterState) -> Iterator[Instance]:
                 node=state.name_of(port),
                 address=state.instances[port],
                 public_address=state.public.get(state.instances[port]),
-                forwards_foreign=port not in state.checked,
+                ip_forwarding=port not in state.checked,
                 groups=tuple(name for name, ports in guarded.items() if port in ports),
             )
 

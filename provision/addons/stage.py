@@ -118,7 +118,7 @@ def with_database_access(environment: Environment, folder: Path) -> Environment:
     if database is None or database.access or "cockroachdb" not in selected_addons(environment):
         return environment
     root = certs / ROOT_CERTIFICATE
-    access = AccessSettings(user="root", authority=certs / DATABASE_CA, certificate=root, key=key_of(root))
+    access = AccessSettings(user="root", ca_file=certs / DATABASE_CA, certificate=root, key=key_of(root))
     return environment.model_copy(update={"database": database.model_copy(update={"access": access})})
 
 

@@ -288,7 +288,7 @@ def _instances(region: _Region) -> Iterator[Instance]:
             node=next((tag["Value"] for tag in machine.get("Tags", ()) if tag["Key"] == "Name"), machine["InstanceId"]),
             address=address,
             public_address=IPv4Address(public) if public else None,
-            forwards_foreign=None if checked is None else not checked,
+            ip_forwarding=None if checked is None else not checked,
             groups=tuple(_group_name(group) for group in machine["SecurityGroups"]),
         )
 

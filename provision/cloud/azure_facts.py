@@ -307,7 +307,7 @@ def _instances(region: _Region) -> Iterator[Instance]:
             node=node.name,
             address=node.address,
             public_address=node.public_address,
-            forwards_foreign=node.forwards,
+            ip_forwarding=node.forwards,
             groups=tuple(_group_name(group) for group in node.groups),
         )
 

@@ -74,7 +74,7 @@ def check_key_files(environment: Environment) -> Iterator[Problem]:
         yield from _file(("ssh", "known_hosts"), ssh.known_hosts, "ssh")
     if access:
         at: Location = ("database", "access")
-        for key in ("authority", "certificate", "key", "password_file"):
+        for key in ("ca_file", "certificate", "key", "password_file"):
             secret = key in ("key", "password_file")
             yield from _file((*at, key), getattr(access, key), "the database's client", secret=secret)
 
@@ -229,10 +229,10 @@ def _cloud(environment: Environment) -> Iterator[Problem]:
 
 def _operators(environment: Environment) -> Iterator[Problem]:
     """Operators are people outside: not pods, not services, and nobody twice."""
-    operators = environment.underlay.operators
-    for index, source in enumerate(operators):
-        at: Location = ("underlay", "operators", index)
-        for other in operators[:index]:
+    administrators = environment.underlay.administrators
+    for index, source in enumerate(administrators):
+        at: Location = ("underlay", "administrators", index)
+        for other in administrators[:index]:
             if source.overlaps(other):
                 yield Problem(at, f"overlaps {other}", "each address once", str(source))
         for place, region, cidr in _ranges(environment):
@@ -466,10 +466,10 @@ def _outsiders(environment: Environment) -> Iterator[Problem]:
                 yield Problem(
                     location, f"is inside {at[-1]} {cidr} of {region.name}", "a host outside every region", str(address)
                 )
-        for source in environment.underlay.operators:
+        for source in environment.underlay.administrators:
             if location[0] == "outside" and address in source:
                 yield Problem(
-                    location, f"is inside underlay.operators {source}", "a host without any rights", str(address)
+                    location, f"is inside underlay.administrators {source}", "a host without any rights", str(address)
                 )
 
 

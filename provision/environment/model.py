@@ -155,7 +155,7 @@ class Environment(Section):
             underlay=UnderlayPlan(
                 cloud=self.cloud,
                 path_mtu=self.underlay.path_mtu,
-                operators=self.underlay.operators,
+                operators=self.underlay.administrators,
                 open_ports=self.underlay.open_ports,
             ),
             external_name=self.dns.external_name,
@@ -234,7 +234,7 @@ class Environment(Section):
                 {
                     "cloud": plan.underlay.cloud or OTHER_CLOUD,
                     "path_mtu": plan.underlay.path_mtu,
-                    "operators": plan.underlay.operators,
+                    "administrators": plan.underlay.operators,
                     "open_ports": plan.underlay.open_ports,
                 }
             ),

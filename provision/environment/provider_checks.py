@@ -54,9 +54,9 @@ def _cloud(environment: Environment, provider: CloudSettings) -> Iterator[Proble
         yield Problem(("provider", "kind"), "contradicts profile or underlay.cloud", "one cloud", provider.kind)
     if provider.disk < (minimum := 30 if provider.kind == "azure" else 8) * 2**30:
         yield Problem(("provider", "disk"), "is smaller than the Ubuntu image", f"at least {minimum}Gi, with the unit")
-    if not underlay.operators:
-        advice = "the public address of this machine, like operators: [198.51.100.20/32]"
-        yield Problem(("underlay", "operators"), "is missing, so nobody could connect to the nodes", advice)
+    if not underlay.administrators:
+        advice = "the public address of this machine, like administrators: [198.51.100.20/32]"
+        yield Problem(("underlay", "administrators"), "is missing, so nobody could connect to the nodes", advice)
     for port in (22, 6443):
         if not any(first <= port <= last for first, last in underlay.open_ports):
             yield Problem(("underlay", "open_ports"), f"lacks {port}", "22 and 6443, which provisioning uses")

@@ -134,7 +134,7 @@ def _source(value: Any) -> IPv4Network:
     if network.prefixlen < WIDEST_SOURCE:
         raise wrong(
             "is the whole internet" if network.prefixlen == 0 else "is a great part of the internet",
-            f"the addresses that operators come from, like 198.51.100.20/32, and no prefix under /{WIDEST_SOURCE}",
+            f"source CIDRs of the administrators, like 198.51.100.20/32, and no prefix under /{WIDEST_SOURCE}",
         )
     return network
 

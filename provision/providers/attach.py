@@ -216,7 +216,7 @@ def database_access(environment: Environment) -> DatabaseAccess | None:
         return None
     return DatabaseAccess(
         user=access.user,
-        authority=str(access.authority),
+        authority=str(access.ca_file),
         certificate=text(access.certificate),
         key=text(access.key),
         password=text(access.password_file),

@@ -106,7 +106,12 @@ def on_aws(design, file):
 
 def test_aws_isolation(design, tmp_path):
     login, file = database_access(FOLDER.pki), tmp_path / "aws.yaml"
-    design["database"]["access"] = {key: getattr(login, key) for key in ("user", "authority", "certificate", "key")}
+    design["database"]["access"] = {
+        "user": login.user,
+        "ca_file": login.authority,
+        "certificate": login.certificate,
+        "key": login.key,
+    }
     with on_aws(design | {"scope": {"exclude": ["NET-UNDR-008"]}}, file) as ec2:
         workloads.install(FOLDER)
         selected = (f"--requirement={each}" for each in ("NET-ADDR", "NET-UNDR", "NET-POD-003", "DB-SURV-002"))

@@ -134,7 +134,7 @@ def _repair_drift(site):
     site.double.instances("us-east-1")[0].terminate()
     site.double.after("us-east-1", "TerminateInstances", {})
     backend.delete_vpc_peering_connection(next(iter(backend.vpc_pcxs)))
-    site.edit("underlay", "operators", to=["198.51.100.21/32"])
+    site.edit("underlay", "administrators", to=["198.51.100.21/32"])
     site.provision("up")
     site.assert_complete()
     assert not site.double.stopped()

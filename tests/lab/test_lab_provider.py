@@ -126,7 +126,7 @@ def test_an_instance_without_address_check_forwards_for_others(networks, at):
     finally:
         at("us-east-1/vpc", "nft", "add", "element", "bridge", "vpc", "checked", "{ node-2 }")
 
-    assert [each.node for each in changed.instances if each.forwards_foreign] == ["us-east-1-node-2"]
+    assert [each.node for each in changed.instances if each.ip_forwarding] == ["us-east-1-node-2"]
 
 
 def test_outposts_lead_to_where_they_say(attached):

@@ -161,7 +161,7 @@ def judge_rules_as_planned(plan: Plan, networks: Networks) -> Verdict:
         what="rules and planned ports",
         violations=violations,
         gaps=[*gaps, *_unplanned_operators(plan)],
-        remedy=file_first("underlay.operators and underlay.open_ports", "take the rule away or limit it"),
+        remedy=file_first("underlay.administrators and underlay.open_ports", "take the rule away or limit it"),
     )
 
 
@@ -208,13 +208,11 @@ def judge_administration_limited(plan: Plan, networks: Networks) -> Verdict:
         what="ports of security groups",
         violations=violations,
         gaps=[*gaps, *_unplanned_operators(plan)],
-        remedy=file_first("underlay.operators", "limit the rule's source to the operators' addresses"),
+        remedy=file_first("underlay.administrators", "limit the rule's source to the operators' addresses"),
     )
 
 
 def _unplanned_operators(plan: Plan) -> list[Finding]:
     if plan.underlay.operators:
         return []
-    return [
-        Finding("the plan", "to name the operators' addresses", "underlay.operators is empty in the environment file")
-    ]
+    return [Finding("the plan", "to name the operators' addresses", "underlay.administrators is not set")]

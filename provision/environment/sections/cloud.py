@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Annotated, Any
 
-from pydantic import BeforeValidator, Field, StrictBool
+from pydantic import AliasChoices, BeforeValidator, Field, StrictBool
 
 from analysis.facts import RouteTarget
 from analysis.underlay.security_groups.flow_sets import ICMP, TCP, UDP
@@ -112,8 +112,10 @@ class Instance(Section):
     node: str = Field(description="name of the node that it is, empty for none", examples=["node-1"])
     address: Address = Field(description="its private address", examples=["10.0.1.11"])
     public_address: Address | None = Field(default=None, description="its public address", examples=["198.51.100.11"])
-    forwards_foreign: StrictBool | None = Field(
-        default=None, description="whether it may use other addresses than its own"
+    ip_forwarding: StrictBool | None = Field(
+        validation_alias=AliasChoices("ip_forwarding", "forwards_foreign"),
+        default=None,
+        description="whether it may use other addresses than its own",
     )
     groups: tuple[str, ...] = Field(default=(), description="names of its security groups", examples=[["sg-0a1b2c3d"]])
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Annotated, Literal, Self
 
-from pydantic import Field
+from pydantic import AliasChoices, Field
 
 from analysis.core.plan import DatabasePlan
 from provision.environment.sections.section import Section
@@ -28,8 +28,10 @@ class AccessSettings(Section):
     """How to log in to the database: with a certificate and its key, or with a password, all in files of their own."""
 
     user: UserName = Field(description="the user to log in as", examples=["root"])
-    authority: FilePath = Field(
-        description="the file with the certificate of the database's authority", examples=["~/.meshproof/prod/ca.crt"]
+    ca_file: FilePath = Field(
+        validation_alias=AliasChoices("ca_file", "authority"),
+        description="the file with the certificate of the database's authority",
+        examples=["~/.meshproof/prod/ca.crt"],
     )
     certificate: FilePath | None = Field(default=None, description="the file with the user's certificate")
     key: FilePath | None = Field(default=None, description="the file with its private key, readable by its owner only")

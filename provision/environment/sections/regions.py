@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Literal
 
-from pydantic import Field, StrictBool
+from pydantic import AliasChoices, Field, StrictBool
 
 from analysis.core.plan import REFLECTOR_LABEL, Cni, Encapsulation, UnderlayPlan
 from provision.environment.sections.section import Section
@@ -118,14 +118,15 @@ class Underlay(Section):
         default=UnderlayPlan().path_mtu,
         description="the largest IP packet, in bytes, that nodes of different regions can send each other whole",
     )
-    operators: tuple[Source, ...] = Field(
+    administrators: tuple[Source, ...] = Field(
+        validation_alias=AliasChoices("administrators", "operators"),
         default=(),
         description="addresses that may use SSH and the Kubernetes API",
         examples=[["198.51.100.20/32"]],
     )
     open_ports: tuple[PortRange, ...] = Field(
         default=UnderlayPlan().open_ports,
-        description="TCP ports that security groups open to the operators, and to nobody else",
+        description="TCP ports that security groups open to the administrators, and to nobody else",
         examples=[[22, 6443, "30000-32767"]],
     )
     cloud_facts: Literal["aws", "azure"] | FilePath | None = Field(

@@ -162,7 +162,7 @@ def world_of(lab: LabTopology) -> CloudWorld:
                     node.name,
                     node.address,
                     node.public_address,
-                    forwards_foreign=False,
+                    ip_forwarding=False,
                     groups=tuple(group.name for group in (security_group(lab, lab.region(node.region)),)),
                 )
                 for node in lab.nodes

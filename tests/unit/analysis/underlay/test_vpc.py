@@ -441,7 +441,7 @@ def test_what_is_incomplete_leaves_open_only_what_rests_on_it(part: str, resting
         ("NET-UNDR-005", "peerings", {"allows_traffic": None}),
         ("NET-UNDR-013", "instances", {"groups": ()}),
         ("NET-UNDR-014", "instances", {"groups": ("unknown",)}),
-        ("NET-UNDR-016", "instances", {"forwards_foreign": None}),
+        ("NET-UNDR-016", "instances", {"ip_forwarding": None}),
     ],
 )
 def test_what_the_cloud_does_not_tell_is_not_met(requirement: str, collection: str, change: dict) -> None:
@@ -473,7 +473,7 @@ def test_the_source_check_may_be_off_in_place_of_tunnels() -> None:
         replace(pool, encapsulation="none", encapsulation_mode="never") for pool in aws().addressing.pools
     )))  # fmt: skip
     assert violated(bare) == {"NET-UNDR-016"}
-    assert not violated(bare.edit("instances", lambda i: replace(i, forwards_foreign=True)))
+    assert not violated(bare.edit("instances", lambda i: replace(i, ip_forwarding=True)))
 
 
 @pytest.mark.parametrize("destination", ["10.0.1.0/24", "10.1.1.0/24"])
@@ -526,7 +526,7 @@ def test_plans_without_encapsulation_need_no_rule_for_it() -> None:
 
 def test_a_foreign_instance_in_the_network_does_no_harm() -> None:
     """A jump host in the subnet is no node, but it is guarded like one."""
-    jump = Instance(EAST, "", address("10.0.1.99"), None, forwards_foreign=True, groups=("mesh-nodes",))
+    jump = Instance(EAST, "", address("10.0.1.99"), None, ip_forwarding=True, groups=("mesh-nodes",))
     world = aws().telling(instances=(*aws().networks.instances, jump))
     assert violated(world) == {"NET-UNDR-002"}
 

@@ -221,7 +221,7 @@ def test_instances_have_their_names_addresses_groups_and_check():
         IPv4Address("10.1.1.4"),
         IPv4Address("198.18.0.10"),
     )
-    assert (first.forwards_foreign, second.forwards_foreign, second.public_address) == (False, True, None)
+    assert (first.ip_forwarding, second.ip_forwarding, second.public_address) == (False, True, None)
     assert first.groups == second.groups == ("crdb-eastus-nsg",)
 
 

@@ -43,7 +43,7 @@ regions:
 underlay:
   cloud: aws
   path_mtu: 1500
-  operators: [198.51.100.20/32]
+  administrators: [198.51.100.20/32]
   open_ports: [22, 6443, 30000-32767]
 outside:
   command: [ssh, probe@vantage.example]
@@ -64,7 +64,7 @@ database:
   node_secret: cockroachdb.node
   access:
     user: root
-    authority: ca.crt
+    ca_file: ca.crt
     certificate: client.root.crt
     key: client.root.key
     addresses:
@@ -238,12 +238,12 @@ MISTAKES = [
     Mistake("IP-in-IP on Azure", "encapsulation: vxlan", "encapsulation: ipip" + HERE, "cni.encapsulation", "ipip", "vxlan", AZURE_CALICO),
     Mistake("packets larger than peerings carry", "path_mtu: 1500", "path_mtu: 9001" + HERE, "underlay.path_mtu", "9001", "at most 8500"),
     Mistake("packets too small for IPv4", "path_mtu: 1500", "path_mtu: 68" + HERE, "underlay.path_mtu", "68", "from 576 to 65535"),
-    Mistake("everybody is an operator", "198.51.100.20/32", "0.0.0.0/0" + CLOSED, "underlay.operators[0]", "0.0.0.0/0", "the addresses that operators come from"),
-    Mistake("half the world is an operator", "198.51.100.20/32", "128.0.0.0/1" + CLOSED, "underlay.operators[0]", "128.0.0.0/1", "no prefix under /8"),
-    Mistake("operator with host bits", "198.51.100.20/32", "198.51.100.20/24" + CLOSED, "underlay.operators[0]", "198.51.100.20/24", "198.51.100.0/24, the network"),
-    Mistake("operator by name", "198.51.100.20/32", "office" + CLOSED, "underlay.operators[0]", "office", "four numbers"),
-    Mistake("operator twice", "198.51.100.20/32", "198.51.100.20, 198.51.100.0/27" + CLOSED, "underlay.operators[1]", "198.51.100.0/27", "each address once"),
-    Mistake("pods are operators", "198.51.100.20/32", "192.168.0.0/16" + CLOSED, "underlay.operators[0]", "192.168.0.0/16", "the addresses that people", ONE_OPERATOR_RANGE),
+    Mistake("everybody is an operator", "198.51.100.20/32", "0.0.0.0/0" + CLOSED, "underlay.administrators[0]", "0.0.0.0/0", "source CIDRs of the administrators"),
+    Mistake("half the world is an operator", "198.51.100.20/32", "128.0.0.0/1" + CLOSED, "underlay.administrators[0]", "128.0.0.0/1", "no prefix under /8"),
+    Mistake("operator with host bits", "198.51.100.20/32", "198.51.100.20/24" + CLOSED, "underlay.administrators[0]", "198.51.100.20/24", "198.51.100.0/24, the network"),
+    Mistake("operator by name", "198.51.100.20/32", "office" + CLOSED, "underlay.administrators[0]", "office", "four numbers"),
+    Mistake("operator twice", "198.51.100.20/32", "198.51.100.20, 198.51.100.0/27" + CLOSED, "underlay.administrators[1]", "198.51.100.0/27", "each address once"),
+    Mistake("pods are administrators", "198.51.100.20/32", "192.168.0.0/16" + CLOSED, "underlay.administrators[0]", "192.168.0.0/16", "the addresses that people", ONE_OPERATOR_RANGE),
     Mistake("port over 65535", "30000-32767", "30000-99999" + CLOSED, "underlay.open_ports[2]", "30000-99999", "from 1 to 65535"),
     Mistake("ports backwards", "30000-32767", "32767-30000" + CLOSED, "underlay.open_ports[2]", "32767-30000", "30000-32767"),
     Mistake("ports in words", "30000-32767", "nodeports" + CLOSED, "underlay.open_ports[2]", "nodeports", "like 30000-32767"),
@@ -283,7 +283,7 @@ MISTAKES = [
     Mistake("certificate without key", "    key: client.root.key\n", "", "database.access.key", None, "either certificate and key"),
     Mistake("certificate and password", "    key: client.root.key", "    key: client.root.key\n    password_file: pw" + HERE, "database.access.password_file", "FOLDER/pw", "either certificate and key"),
     Mistake("password in the file", "    key: client.root.key", "    password: hunter2" + HERE, "database.access.password", "(hidden, 7 characters)", "credentials belong"),
-    Mistake("no such authority", "authority: ca.crt", "authority: gone.crt" + HERE, "database.access.authority", "FOLDER/gone.crt", "the database's client on this machine may read"),
+    Mistake("no such authority", "ca_file: ca.crt", "ca_file: gone.crt" + HERE, "database.access.ca_file", "FOLDER/gone.crt", "the database's client on this machine may read"),
     Mistake("database key that others may read", "key: client.root.key", "key: kubeconfig" + HERE, "database.access.key", "FOLDER/kubeconfig", "chmod 600"),
     Mistake("misspelt region of an address", "us-east-1: db-east", "us-esat-1: db-east", "database.access.addresses.us-esat-1", "us-esat-1", "us-east-1?"),
     Mistake("address without port", "db-east.example:26257", "db-east.example" + HERE, "database.access.addresses.us-east-1", "db-east.example", "like db.example.net:26257"),

@@ -163,7 +163,7 @@ def test_figures_of_the_file_are_those_of_the_plan() -> None:
         underlay={
             "cloud": "azure",
             "path_mtu": 1400,
-            "operators": ["198.51.100.20", "203.0.113.0/28"],
+            "administrators": ["198.51.100.20", "203.0.113.0/28"],
             "open_ports": [22, "8000-8010"],
         },
         dns={"external_name": "www.example.net"},

@@ -215,7 +215,7 @@ def test_a_cluster_mesh_is_a_federation(attach: Attach) -> None:
 
 def test_nothing_is_beyond_attach(attach: Attach, tmp_path: Path) -> None:
     """A capability that no attached environment has would quietly exempt every real one from what needs it."""
-    access = {"user": "verifier", "authority": str(tmp_path / "ca.crt"), "password_file": str(tmp_path / "password")}
+    access = {"user": "verifier", "ca_file": str(tmp_path / "ca.crt"), "password_file": str(tmp_path / "password")}
     most = attach(
         outside={"command": ["ssh", "vantage"]},
         ssh={"user": "ubuntu"},
@@ -246,7 +246,7 @@ def test_reports_say_which_kubernetes_it_was(attach: Attach) -> None:
 def test_the_database_is_logged_in_to_as_the_file_says(attach: Attach, tmp_path: Path) -> None:
     access = {
         "user": "verifier",
-        "authority": str(tmp_path / "ca.crt"),
+        "ca_file": str(tmp_path / "ca.crt"),
         "password_file": str(tmp_path / "password"),
         "addresses": {"us-east-2": "127.0.0.1:26258"},
     }
