@@ -126,7 +126,7 @@ def judge_own_zone(plan: Plan, dns: Dns) -> Verdict:
         examined=len(corefiles),
         what="DNS configurations",
         violations=violations,
-        gaps=_unread(plan, dns, "entrances") + _unread_imports(dns),
+        gaps=_unread(plan, dns, "frontends") + _unread_imports(dns),
         warnings=warnings,
         remedy=file_first("database.namespaces", "leave a region's own zone out of its Corefile"),
     )
@@ -172,7 +172,7 @@ def judge_lasting(plan: Plan, dns: Dns) -> Verdict:
     A ConfigMap that belongs to k3s has its first content again as soon as one of the servers starts; the add-on
     manager resets its own periodically.
     """
-    passing = {(region, found.zone): keeper for region, found, keeper in _passing(plan, dns)}
+    passing = {(region, found.zone): reconciler for region, found, reconciler in _passing(plan, dns)}
     forwards = [(region.name, found) for region, _, found in _planned_forwards(plan, dns)]
     return conclude(
         expected="zones of other clusters are forwarded by what a restart of a node leaves as it is",
@@ -205,12 +205,12 @@ def judge_servers(plan: Plan, dns: Dns) -> Verdict:
             else:
                 warnings.append(f"cluster {region}: {problem}")
     lost: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
-    for region, found, keeper in _passing(plan, dns):
-        lost[region, keeper].append(found.zone)
+    for region, found, reconciler in _passing(plan, dns):
+        lost[region, reconciler].append(found.zone)
     warnings += [
-        f"cluster {region}: {keeper} overwrites its ConfigMap, and then {listed(zones)} "
+        f"cluster {region}: {reconciler} overwrites its ConfigMap, and then {listed(zones)} "
         f"{'is' if len(zones) == 1 else 'are'} no longer forwarded (see NET-DNS-016)"
-        for (region, keeper), zones in lost.items()
+        for (region, reconciler), zones in lost.items()
     ]
     served = {server.region for server in dns.servers}
     unseen = {gap.region for gap in dns.gaps if gap.concerns("servers")}
@@ -246,7 +246,7 @@ def judge_targets(plan: Plan, dns: Dns) -> Verdict:
     heard = _heard(dns)
     for region, other, found in _planned_forwards(plan, dns):
         where = f"cluster {region.name}: zone {found.zone} ({found.forward.position})"
-        usable = {(entrance.address, entrance.port) for entrance in _entrances(plan, dns, other.name)}
+        usable = {(frontend.address, frontend.port) for frontend in _frontends(plan, dns, other.name)}
         if not usable:
             gaps.append(Finding(where, f"the DNS addresses of {other.name} to be observed", "none was found"))
         protocol = ProbeProtocol.TCP if found.forward.force_tcp else ProbeProtocol.UDP
@@ -274,7 +274,7 @@ def judge_targets(plan: Plan, dns: Dns) -> Verdict:
         examined=examined,
         what="forward targets",
         violations=violations,
-        gaps=[*gaps, *_unread(plan, dns, "answers", "entrances")],
+        gaps=[*gaps, *_unread(plan, dns, "responses", "frontends")],
         remedy="compare the Corefile with `kubectl -n kube-system get services` and `get nodes -o wide` over there",
     )
 
@@ -285,16 +285,16 @@ def judge_spare_upstreams(plan: Plan, dns: Dns) -> Verdict:
     A load balancer, and a service address that is routed between clusters, stand for all servers behind them; nodes are
     asked one by one.
     """
-    gaps = _unread(plan, dns, "entrances", "servers")
+    gaps = _unread(plan, dns, "frontends", "servers")
     violations: list[Finding] = []
     examined = 0
     for region, other, found in _planned_forwards(plan, dns):
-        entrances = _entrances(plan, dns, other.name)
-        shared = {entrance.address for entrance in entrances if entrance.internal or entrance.balancer}
-        nodes = {entrance.address for entrance in entrances} - shared
+        frontends = _frontends(plan, dns, other.name)
+        shared = {frontend.address for frontend in frontends if frontend.internal or frontend.balancer}
+        nodes = {frontend.address for frontend in frontends} - shared
         asked = {address for address, _ in found.forward.targets}
         examined += 1
-        if not entrances:
+        if not frontends:
             gaps.append(Finding(f"cluster {other.name}", f"a DNS address for {region.name}", "none was found"))
             continue
         if asked & shared or len(asked & nodes) >= SPARE_UPSTREAMS:
@@ -384,7 +384,7 @@ def told(answer: DnsAnswer) -> str:
 def _corefiles(dns: Dns) -> dict[str, Corefile]:
     return {
         found.region: load(
-            found.pieces, sorted({parse_version(each.version) for each in dns.servers if each.region == found.region})
+            found.files, sorted({parse_version(each.version) for each in dns.servers if each.region == found.region})
         )
         for found in dns.configurations
     }
@@ -430,12 +430,12 @@ def _planned_forwards(plan: Plan, dns: Dns) -> Iterator[tuple[RegionPlan, Region
 
 def _passing(plan: Plan, dns: Dns) -> Iterator[tuple[str, ZoneForward, str]]:
     """Forwards of other regions' zones that somebody will take out of their ConfigMap: who forwards, what, and who."""
-    keepers = {
-        found.region: {"coredns": found.keeper, "coredns-custom": found.custom_keeper} for found in dns.configurations
+    reconcilers = {
+        c.region: {"coredns": c.reconciler, "coredns-custom": c.custom_reconciler} for c in dns.configurations
     }
     for region, _, found in _planned_forwards(plan, dns):
-        if keeper := keepers[region.name].get(found.forward.position.piece.partition("/")[0]):
-            yield region.name, found, keeper
+        if reconciler := reconcilers[region.name].get(found.forward.position.file.partition("/")[0]):
+            yield region.name, found, reconciler
 
 
 def _fate(found: Handling) -> str:
@@ -451,26 +451,26 @@ def _named(forward: Forward) -> str:
     return listed(upstream.text for upstream in forward.upstreams)
 
 
-def _entrances(plan: Plan, dns: Dns, region: str) -> list[DnsEntrance]:
+def _frontends(plan: Plan, dns: Dns, region: str) -> list[DnsEntrance]:
     """Where a region's DNS can be asked from other regions."""
     return [
-        entrance
-        for entrance in dns.entrances
-        if entrance.region == region and (plan.services_routed or not entrance.internal)
+        frontend
+        for frontend in dns.frontends
+        if frontend.region == region and (plan.services_routed or not frontend.internal)
     ]
 
 
 def _unresolved(dns: Dns, region: str, address: IPv4Address) -> bool:
     """Whether it may be a load balancer of that region: one is known by name only, and nobody else has the address."""
-    return any(gap.region == region and "entrances" in gap.parts for gap in dns.gaps) and not any(
-        entrance.address == address for entrance in dns.entrances
+    return any(gap.region == region and "frontends" in gap.parts for gap in dns.gaps) and not any(
+        frontend.address == address for frontend in dns.frontends
     )
 
 
 def _heard(dns: Dns) -> Mapping[tuple[str, tuple[IPv4Address, int]], Sequence[DnsAnswer]]:
     """What targets answered directly, by the region that asked and the target."""
     heard: defaultdict[tuple[str, tuple[IPv4Address, int]], list[DnsAnswer]] = defaultdict(list)
-    for answer in dns.answers:
+    for answer in dns.responses:
         if answer.direct and answer.outcome is not ProbeOutcome.INCONCLUSIVE:
             heard[answer.source.region, (answer.server, answer.port)].append(answer)
     return heard
@@ -478,17 +478,17 @@ def _heard(dns: Dns) -> Mapping[tuple[str, tuple[IPv4Address, int]], Sequence[Dn
 
 def _owners(dns: Dns, target: tuple[IPv4Address, int], asker: str) -> set[str]:
     """The regions whose DNS a cluster reaches at that address; its own, where all have the same service range."""
-    found = {entrance.region for entrance in dns.entrances if (entrance.address, entrance.port) == target}
+    found = {frontend.region for frontend in dns.frontends if (frontend.address, frontend.port) == target}
     return {asker} if asker in found else found
 
 
 def _whose(dns: Dns, target: tuple[IPv4Address, int]) -> str:
     """What is known of an address that is none of those that it should be."""
     address, port = target
-    here = sorted({entrance.region for entrance in dns.entrances if (entrance.address, entrance.port) == target})
+    here = sorted({frontend.region for frontend in dns.frontends if (frontend.address, frontend.port) == target})
     if here:
         return f"it is an address of the DNS of {listed(here)}"
-    ports = sorted({entrance.port for entrance in dns.entrances if entrance.address == address})
+    ports = sorted({frontend.port for frontend in dns.frontends if frontend.address == address})
     if ports:
         return f"DNS is at port {listed(ports)} there, not {port}"
     return "no cluster's DNS has this address"

@@ -113,14 +113,14 @@ class Handling:
     forward: Forward | None = None
 
 
-def load(pieces: Sequence[tuple[str, str]], versions: Sequence[Version] = ()) -> Corefile:
+def load(files: Sequence[tuple[str, str]], versions: Sequence[Version] = ()) -> Corefile:
     """Read a configuration as a server that starts with it does: the grammar first, then what plugins object to.
 
     Args:
-        pieces: as in `analysis.parsers.corefile.parse`.
+        files: as in `analysis.parsers.corefile.parse`.
         versions: the releases that must all accept it; by default the latest that is known.
     """
-    corefile = parse(pieces)
+    corefile = parse(files)
     # After a syntax error, lines may have landed in the wrong block.
     blocks = () if corefile.errors else corefile.blocks
     rejected = (each for version in versions or [LATEST] for block in blocks for each in setup_problems(block, version))

@@ -20,7 +20,7 @@ DATABASE_NAMES = (
     Purpose.DATABASE_POD,
     Purpose.DATABASE_MEMBERS,
     Purpose.DATABASE_PORTS,
-    Purpose.DATABASE_ENTRANCE,
+    Purpose.DATABASE_PUBLIC,
 )
 
 Deviation = tuple[str, str, str, str]
@@ -51,7 +51,7 @@ def judge_members(plan: Plan, dns: Dns) -> Verdict:
         what="answers",
         violations=_grouped(deviations, "names of database pods"),
         gaps=[
-            *gap_findings(dns.gaps, "answers", "members"),
+            *gap_findings(dns.gaps, "responses", "members"),
             *_unasked(plan, dns, Purpose.DATABASE_POD),
             *_failed_queries(dns, Purpose.DATABASE_POD),
         ],
@@ -91,7 +91,7 @@ def judge_lists(plan: Plan, dns: Dns) -> Verdict:
             at = f" at {listed(sorted(stale))}" if stale else ""
             deviations.append((answer.source.region, answer.region, f"{answer.name}: all members by name", seen + at))
     absent: set[str] = set()
-    for answer in _answered(dns, Purpose.DATABASE_ENTRANCE):
+    for answer in _answered(dns, Purpose.DATABASE_PUBLIC):
         service = services.get((answer.region, database_of(plan).public_service))
         if service is None:
             absent.add(answer.region)
@@ -117,9 +117,9 @@ def judge_lists(plan: Plan, dns: Dns) -> Verdict:
             ),
         ],
         gaps=[
-            *gap_findings(dns.gaps, "answers", "members"),
+            *gap_findings(dns.gaps, "responses", "members"),
             *_unasked(plan, dns, Purpose.DATABASE_MEMBERS),
-            *_failed_queries(dns, Purpose.DATABASE_MEMBERS, Purpose.DATABASE_PORTS, Purpose.DATABASE_ENTRANCE),
+            *_failed_queries(dns, Purpose.DATABASE_MEMBERS, Purpose.DATABASE_PORTS, Purpose.DATABASE_PUBLIC),
         ],
         reference_gaps=_unlisted(dns),
     )
@@ -187,7 +187,7 @@ def judge_before_ready(plan: Plan, dns: Dns) -> Verdict:
             "members wait for each other's names for ever when they all start at once",
         )
         for each in found
-        if not (each.headless and each.unready_too)
+        if not (each.headless and each.publish_not_ready)
     ]
     waiting = {
         f"{member.pod}.{_service_name(plan, member.region)}": member
@@ -232,7 +232,7 @@ def judge_absent(plan: Plan, dns: Dns) -> Verdict:
         examined=examined,
         what="answers",
         violations=_grouped(deviations, "names that nobody has"),
-        gaps=[*gap_findings(dns.gaps, "answers"), *_unasked(plan, dns, Purpose.ABSENT)],
+        gaps=[*gap_findings(dns.gaps, "responses"), *_unasked(plan, dns, Purpose.ABSENT)],
     )
 
 
@@ -260,7 +260,7 @@ def judge_usual_names(plan: Plan, dns: Dns) -> Verdict:
         examined=examined,
         what="answers",
         violations=violations,
-        gaps=[*gap_findings(dns.gaps, "answers"), *_unasked(plan, dns, Purpose.LOCAL, remote=False), *unasked],
+        gaps=[*gap_findings(dns.gaps, "responses"), *_unasked(plan, dns, Purpose.LOCAL, remote=False), *unasked],
         warnings=() if plan.external_name else (remark,),
     )
 
@@ -271,15 +271,15 @@ def judge_tcp(plan: Plan, dns: Dns) -> Verdict:
     The servers of the zone are asked themselves too, because not every server forwards over TCP what it heard that way.
     """
     udp_only = {
-        (entrance.region, entrance.service)
-        for entrance in dns.entrances
-        if not entrance.internal and entrance.protocol is ProbeProtocol.UDP
-    } - {(e.region, e.service) for e in dns.entrances if e.protocol is ProbeProtocol.TCP}
+        (frontend.region, frontend.service)
+        for frontend in dns.frontends
+        if not frontend.internal and frontend.protocol is ProbeProtocol.UDP
+    } - {(e.region, e.service) for e in dns.frontends if e.protocol is ProbeProtocol.TCP}
     deviations: list[Deviation] = []
     examined = 0
     directly = [
         answer
-        for answer in dns.answers
+        for answer in dns.responses
         if answer.direct and answer.protocol is ProbeProtocol.TCP and answer.outcome is not ProbeOutcome.INCONCLUSIVE
     ]
     names = [
@@ -299,7 +299,7 @@ def judge_tcp(plan: Plan, dns: Dns) -> Verdict:
         examined=examined,
         what="answers",
         violations=_grouped(deviations, "zones over TCP"),
-        gaps=[*gap_findings(dns.gaps, "answers"), *_unasked(plan, dns, Purpose.ABSENT, protocol=ProbeProtocol.TCP)],
+        gaps=[*gap_findings(dns.gaps, "responses"), *_unasked(plan, dns, Purpose.ABSENT, protocol=ProbeProtocol.TCP)],
         cause=f"{services} publishes UDP only" if services else None,
         remedy="a second port of the Service, with protocol TCP",
     )
@@ -364,7 +364,7 @@ def judge_private(plan: Plan, dns: Dns) -> Verdict:
         examined=examined,
         what="names",
         violations=violations,
-        gaps=[*gap_findings(dns.gaps, "answers"), *unsure, *_unasked(plan, dns, Purpose.PRIVATE)],
+        gaps=[*gap_findings(dns.gaps, "responses"), *unsure, *_unasked(plan, dns, Purpose.PRIVATE)],
     )
 
 
@@ -423,7 +423,7 @@ def _first(name: str) -> str:
 
 def _asked(dns: Dns, purpose: Purpose, protocol: ProbeProtocol) -> Iterator[DnsAnswer]:
     """What the clusters' own DNS answered to such questions; those that the instrument could not ask are left out."""
-    for answer in dns.answers:
+    for answer in dns.responses:
         asked = answer.purpose is purpose and answer.protocol is protocol and not answer.direct
         if asked and answer.outcome is not ProbeOutcome.INCONCLUSIVE:
             yield answer
@@ -455,7 +455,7 @@ def _unasked(
     protocol: ProbeProtocol = ProbeProtocol.UDP,
 ) -> list[Finding]:
     """Regions in which nobody asked such a question, of other regions' names or of any, though nothing tells why."""
-    known = {gap.region for gap in dns.gaps if gap.concerns("answers")}
+    known = {gap.region for gap in dns.gaps if gap.concerns("responses")}
     pairs = {(answer.source.region, answer.region) for answer in _asked(dns, purpose, protocol)}
     if remote:
         wanted = [(a.name, b.name) for a, b in plan.ordered_pairs()]
@@ -473,7 +473,7 @@ def _failed_queries(dns: Dns, *purposes: Purpose) -> list[Finding]:
     """UDP queries that the probe itself failed at: answers for other names do not stand in for them."""
     return [
         Finding(f"{answer.name}, asked in {answer.source.region}", "a conclusive query", told(answer))
-        for answer in dns.answers
+        for answer in dns.responses
         if answer.purpose in purposes
         and (answer.protocol, answer.outcome) == (ProbeProtocol.UDP, ProbeOutcome.INCONCLUSIVE)
     ]
@@ -495,5 +495,5 @@ def _grouped(deviations: Iterable[Deviation], what: str) -> list[Finding]:
 
 
 def _truncated(dns: Dns) -> list[str]:
-    cut = sorted({answer.name for answer in dns.answers if answer.truncated and answer.protocol is ProbeProtocol.UDP})
+    cut = sorted({answer.name for answer in dns.responses if answer.truncated and answer.protocol is ProbeProtocol.UDP})
     return [f"{listed(cut)} is too long for one UDP answer: it needs DNS over TCP"] if cut else []

@@ -12,18 +12,18 @@ from analysis.facts.reachability import Endpoint, ProbeOutcome, ProbeProtocol
 
 @dataclass(frozen=True)
 class DnsConfiguration:
-    """The configuration of a cluster's DNS, imports resolved: the pieces that a server reads, first the Corefile.
+    """The configuration of a cluster's DNS, imports resolved: the files that a server reads, first the Corefile.
 
     Attributes:
-        pieces: where each piece comes from ("coredns/Corefile", "coredns-custom/regions.server"), and its text.
-        keeper: the controller that reverts edits of ConfigMap `coredns` ("k3s"), "" when there is none.
-        custom_keeper: likewise for ConfigMap `coredns-custom`.
+        files: where each file comes from ("coredns/Corefile", "coredns-custom/regions.server"), and its text.
+        reconciler: the controller that reverts edits of ConfigMap `coredns` ("k3s"), "" when there is none.
+        custom_reconciler: likewise for ConfigMap `coredns-custom`.
     """
 
     region: str
-    pieces: tuple[tuple[str, str], ...]
-    keeper: str = ""
-    custom_keeper: str = ""
+    files: tuple[tuple[str, str], ...]
+    reconciler: str = ""
+    custom_reconciler: str = ""
 
 
 @dataclass(frozen=True)
@@ -70,7 +70,7 @@ class DatabaseService:
 
     Attributes:
         headless: it has no address of its own, so that its name leads to the pods.
-        unready_too: it publishes the addresses of pods that are not Ready (publishNotReadyAddresses).
+        publish_not_ready: it publishes the addresses of pods that are not Ready (publishNotReadyAddresses).
         ports: name and number.
     """
 
@@ -78,7 +78,7 @@ class DatabaseService:
     namespace: str
     name: str
     headless: bool
-    unready_too: bool
+    publish_not_ready: bool
     address: IPv4Address | None = None
     ports: tuple[tuple[str, int], ...] = ()
 
@@ -95,7 +95,7 @@ class Purpose(str, Enum):
     DATABASE_PORTS = "database-ports"
     """The SRV record of the headless Service."""
 
-    DATABASE_ENTRANCE = "database-entrance"
+    DATABASE_PUBLIC = "database-public"
     """The Service that the database's clients use (A)."""
 
     ABSENT = "absent"
@@ -184,10 +184,10 @@ class Dns:
 
     configurations: tuple[DnsConfiguration, ...] = ()
     servers: tuple[DnsServer, ...] = ()
-    answers: tuple[DnsAnswer, ...] = ()
+    responses: tuple[DnsAnswer, ...] = ()
     members: tuple[DatabaseMember, ...] = ()
     services: tuple[DatabaseService, ...] = ()
-    entrances: tuple[DnsEntrance, ...] = ()
+    frontends: tuple[DnsEntrance, ...] = ()
     namespaces: tuple[tuple[str, tuple[str, ...]], ...] = ()
     """Of the namespaces that somebody forwards zones of, or that are planned: those that exist in each cluster."""
 

@@ -55,14 +55,14 @@ _OPEN, _CLOSE = "{", "}"
 
 @dataclass(frozen=True)
 class Position:
-    """A line of a piece of configuration, counted from 1."""
+    """A line of a file of configuration, counted from 1."""
 
-    piece: str
+    file: str
     line: int
 
     def __str__(self) -> str:
         """As compilers write it: "coredns/Corefile:12"."""
-        return f"{self.piece}:{self.line}"
+        return f"{self.file}:{self.line}"
 
 
 @dataclass(frozen=True)
@@ -167,24 +167,24 @@ class Corefile:
         return tuple(problem for problem in self.problems if problem.fatal)
 
 
-def parse(pieces: Sequence[tuple[str, str]]) -> Corefile:
+def parse(files: Sequence[tuple[str, str]]) -> Corefile:
     """Read a configuration; whatever is wrong with it becomes a problem, never an exception.
 
     Args:
-        pieces: name ("coredns/Corefile": ConfigMap and key) and text of each; the first is the Corefile, the others are
+        files: name ("coredns/Corefile": ConfigMap and key) and text of each; the first is the Corefile, the others are
             what `import` may bring in. Of "import custom/*.server" the folder stands for ConfigMap "coredns-custom".
             Substitutions from the environment ({$NAME}) stay as they are written.
     """
-    if not pieces:
+    if not files:
         return Corefile(())
-    return _Parser(pieces).corefile()
+    return _Parser(files).corefile()
 
 
-def tokens_of(piece: str, text: str, problems: list[Problem]) -> Iterator[Token]:
-    """The words of a piece. Braces that stick to a word, where CoreDNS would miss them, are cut off."""
+def tokens_of(file: str, text: str, problems: list[Problem]) -> Iterator[Token]:
+    """The words of a file. Braces that stick to a word, where CoreDNS would miss them, are cut off."""
     line = 1
     for quoted, quote, comment, end, word in _TOKEN.findall(text.removeprefix(BYTE_ORDER_MARK)):
-        position = Position(piece, line)
+        position = Position(file, line)
         if end:
             line += 1
         elif word and (glued := _GLUED.fullmatch(word)):
@@ -204,9 +204,9 @@ def tokens_of(piece: str, text: str, problems: list[Problem]) -> Iterator[Token]
 
 @dataclass
 class _Parser:
-    """Reads the words of all pieces from left to right, with the place that it has reached."""
+    """Reads the words of all files from left to right, with the place that it has reached."""
 
-    pieces: Sequence[tuple[str, str]]
+    files: Sequence[tuple[str, str]]
     problems: list[Problem] = field(default_factory=list)
     snippets: dict[str, list[Token]] = field(default_factory=dict)
     imports: int = 0
@@ -217,10 +217,10 @@ class _Parser:
     """Lines were found outside of every block, so that one more closing brace is to be expected."""
 
     unread: list[Position] = field(default_factory=list)
-    """Imports from places that are not among the pieces."""
+    """Imports from places that are not among the files."""
 
     def corefile(self) -> Corefile:
-        name, text = self.pieces[0]
+        name, text = self.files[0]
         self._tokens = list(tokens_of(name, text, self.problems))
         self._next = 0
         blocks: list[ServerBlock] = []
@@ -228,10 +228,10 @@ class _Parser:
             block = self._top(first=not blocks)
             blocks += [block] if block else []
         self._note_zones_used_twice(blocks)
-        order = {piece: number for number, (piece, _) in enumerate(self.pieces)}
+        order = {file: number for number, (file, _) in enumerate(self.files)}
         problems = sorted(
             dict.fromkeys(self.problems),
-            key=lambda problem: (order.get(problem.position.piece, 0), problem.position.line),
+            key=lambda problem: (order.get(problem.position.file, 0), problem.position.line),
         )
         return Corefile(tuple(blocks), tuple(problems), tuple(self.unread))
 
@@ -473,7 +473,7 @@ class _Parser:
             self._remark(position, f"what the import {pattern!r} brings in is in neither ConfigMap, and was not read")
             self.unread.append(position)
             return []
-        found = sorted(piece for piece in self.pieces[1:] if fnmatchcase(piece[0], f"{config_map}/{name}"))
+        found = sorted(file for file in self.files[1:] if fnmatchcase(file[0], f"{config_map}/{name}"))
         if name.count("*") > 1:
             self._fail(position, f"{pattern!r} has more than one wildcard")
         elif fnmatchcase(_OF_KUBELET, name):

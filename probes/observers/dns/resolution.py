@@ -130,7 +130,7 @@ class Listed:
 
     configuration: DnsConfiguration
     servers: tuple[DnsServer, ...]
-    entrances: tuple[DnsEntrance, ...]
+    frontends: tuple[DnsEntrance, ...]
     services: tuple[DatabaseService, ...]
     members: tuple[DatabaseMember, ...]
     nodes: tuple[Node, ...] = ()
@@ -162,10 +162,10 @@ def observe_dns(mesh: Mesh, probe_set: ProbeSet) -> Dns:
     return Dns(
         configurations=tuple(read.configuration for read in listed.values()),
         servers=tuple(server for read in listed.values() for server in read.servers),
-        answers=answers,
+        responses=answers,
         members=asked,
         services=tuple(service for read in listed.values() for service in read.services),
-        entrances=tuple(entrance for read in listed.values() for entrance in read.entrances),
+        frontends=tuple(frontend for read in listed.values() for frontend in read.frontends),
         namespaces=there,
         outside=knocked,
         gaps=(*gaps, *answer_gaps, *namespace_gaps, *outside_gaps, *member_gaps),
@@ -180,7 +180,7 @@ def observe_forwards(mesh: Mesh) -> tuple[tuple[DnsForward, ...], tuple[Gap, ...
         if isinstance(read, ProbeError):
             gaps.append(Gap(region, "DNS configuration", str(read)))
         else:
-            found = zone_forwards(parse(read.pieces))
+            found = zone_forwards(parse(read.files))
             forwards += (DnsForward(region, forward.zone, forward.forward.targets) for forward in found)
     return tuple(forwards), tuple(gaps)
 
@@ -189,7 +189,7 @@ def observe_forwards(mesh: Mesh) -> tuple[tuple[DnsForward, ...], tuple[Gap, ...
 
 
 def list_dns(cluster: Cluster, plan: Plan) -> Listed:
-    """Configuration, servers and entrances of a cluster's DNS, Services and pods of the database. Raises ApiError."""
+    """Configuration, servers and frontends of a cluster's DNS, Services and pods of the database. Raises ApiError."""
     database = database_of(plan)
     namespace = database.namespace(cluster.region)
     services = cluster.items("/api/v1/services")
@@ -201,7 +201,7 @@ def list_dns(cluster: Cluster, plan: Plan) -> Listed:
         if pod["metadata"]["namespace"] == DNS_NAMESPACE and DNS_LABEL in (pod["metadata"].get("labels") or {}).items()
     ]
     configuration = read_configuration(cluster)
-    looks = reloaded_every(parse(configuration.pieces))
+    looks = reloaded_every(parse(configuration.files))
     balancers = {each["metadata"]["name"]: balancer_addresses(each) for each in services if _serves_dns(each)}
     logs = [_complaints(cluster, pod["metadata"]["name"], looks) for pod in servers]
     return Listed(
@@ -210,8 +210,8 @@ def list_dns(cluster: Cluster, plan: Plan) -> Listed:
             read_server(cluster.region, pod, log if isinstance(log, tuple) else ())
             for pod, log in zip(servers, logs, strict=True)
         ),
-        entrances=tuple(
-            read_entrances(cluster.region, services, nodes, {name: found for name, (found, _) in balancers.items()})
+        frontends=tuple(
+            read_frontends(cluster.region, services, nodes, {name: found for name, (found, _) in balancers.items()})
         ),
         services=tuple(
             read_service(cluster.region, service)
@@ -231,7 +231,7 @@ def list_dns(cluster: Cluster, plan: Plan) -> Listed:
                     cluster.region,
                     f"load balancer of Service {name}",
                     f"its name does not resolve: {why}",
-                    ("entrances",),
+                    ("frontends",),
                 )
                 for name, (_, unresolved) in balancers.items()
                 for why in unresolved
@@ -246,7 +246,7 @@ def list_dns(cluster: Cluster, plan: Plan) -> Listed:
 
 
 def read_configuration(cluster: Cluster) -> DnsConfiguration:
-    """The pieces of the configuration: those of `coredns`, the Corefile first, and those of `coredns-custom`.
+    """The files of the configuration: those of `coredns`, the Corefile first, and those of `coredns-custom`.
 
     Raises:
         ApiError: the first of the two could not be read; the second need not be there.
@@ -261,13 +261,13 @@ def read_configuration(cluster: Cluster) -> DnsConfiguration:
         if error.status != HTTPStatus.NOT_FOUND:
             raise
         custom = {}
-    pieces = [
+    files = [
         ("coredns/Corefile", own.get("Corefile") or ""),
         *((f"{COREDNS_CONFIG}/{key}", text) for key, text in sorted(own.items()) if key != "Corefile"),
         *((f"{COREDNS_CUSTOM}/{key}", text) for key, text in sorted((custom.get("data") or {}).items())),
     ]
-    keeper = K3S if owner.startswith(f"{K3S}.") else _reconciler(config_map)
-    return DnsConfiguration(cluster.region, tuple(pieces), keeper, _reconciler(custom))
+    reconciler = K3S if owner.startswith(f"{K3S}.") else _reconciler(config_map)
+    return DnsConfiguration(cluster.region, tuple(files), reconciler, _reconciler(custom))
 
 
 def _reconciler(config_map: KubeObject) -> str:
@@ -326,7 +326,7 @@ def _serves_dns(service: KubeObject) -> bool:
     return bool(service["metadata"]["namespace"] == DNS_NAMESPACE and selected)
 
 
-def read_entrances(
+def read_frontends(
     region: str,
     services: Iterable[KubeObject],
     nodes: Iterable[KubeObject],
@@ -368,7 +368,7 @@ def read_service(region: str, service: KubeObject) -> DatabaseService:
         service["metadata"]["namespace"],
         service["metadata"]["name"],
         headless=spec.get("clusterIP") == "None",
-        unready_too=bool(spec.get("publishNotReadyAddresses")),
+        publish_not_ready=bool(spec.get("publishNotReadyAddresses")),
         address=read_address(spec.get("clusterIP")),
         ports=tuple((port.get("name", ""), port["port"]) for port in spec.get("ports") or []),
     )
@@ -384,7 +384,7 @@ def _ask(
     plan = mesh.fleet.plan
     askers = {pod.region: pod for pod in reversed(first_on_each_node(probe_set))}
     gaps = [
-        Gap(region, "DNS", "no probe pod runs there", ("answers",)) for region in mesh.regions if region not in askers
+        Gap(region, "DNS", "no probe pod runs there", ("responses",)) for region in mesh.regions if region not in askers
     ]
     databases = Capability.DATABASE_PODS in mesh.fleet.capabilities
     limit = plan.budgets.dns_answer.total_seconds()
@@ -399,7 +399,7 @@ def _ask(
     answers: list[DnsAnswer] = []
     for pod, told in mesh.each(askers.values(), lambda pod: pod.region, ask):
         if isinstance(told, ProbeError):
-            gaps.append(Gap(pod.region, f"answers of DNS to {pod.name}", str(told), ("answers",)))
+            gaps.append(Gap(pod.region, f"answers of DNS to {pod.name}", str(told), ("responses",)))
         else:
             answers += told
     return tuple(answers), tuple(gaps)
@@ -492,14 +492,14 @@ def _database_questions(plan: Plan, owner: str, local: Callable[..., Question]) 
             yield ask(Purpose.DATABASE_POD, f"{database.service}-{number}.{database.service}.{zone}")
         yield ask(Purpose.DATABASE_MEMBERS, f"{database.service}.{zone}")
         yield ask(Purpose.DATABASE_PORTS, f"_grpc._tcp.{database.service}.{zone}", kind="SRV")
-        yield ask(Purpose.DATABASE_ENTRANCE, f"{database.public_service}.{zone}")
+        yield ask(Purpose.DATABASE_PUBLIC, f"{database.public_service}.{zone}")
 
 
 def _direct_questions(plan: Plan, own: Listed, host: str) -> Iterator[Question]:
     """The targets of the region's forwards are asked themselves."""
     regions = {zone_of(plan, region.name): region.name for region in plan.regions}
     seen: set[tuple[IPv4Address, int]] = set()
-    for found in zone_forwards(parse(own.configuration.pieces)):
+    for found in zone_forwards(parse(own.configuration.files)):
         if found.zone not in regions:
             continue
         for address, port in found.forward.targets:
@@ -603,7 +603,7 @@ def _see_namespaces(
     plan = mesh.fleet.plan
     names = {namespace_of(plan, region.name) for region in plan.regions}
     for read in listed.values():
-        for found in zone_forwards(parse(read.configuration.pieces)):
+        for found in zone_forwards(parse(read.configuration.files)):
             if lies_within(found.zone, SERVICE_DOMAIN) and found.zone != SERVICE_DOMAIN:
                 names.add(found.zone.removesuffix(f".{SERVICE_DOMAIN}").rpartition(".")[2])
 
@@ -672,4 +672,4 @@ def outside_targets(
 
 def _public_ports(read: Listed) -> set[int]:
     """Ports at which a node could answer DNS questions."""
-    return {DNS_PORT} | {entrance.port for entrance in read.entrances if not entrance.internal}
+    return {DNS_PORT} | {frontend.port for frontend in read.frontends if not frontend.internal}

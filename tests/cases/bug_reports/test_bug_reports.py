@@ -110,7 +110,7 @@ def config(case):
 def corefile(case):
     mesh = Recording("azure-cilium")
     first, *rest = mesh.dns.configurations
-    first = replace(first, pieces=(("coredns/Corefile", case["Corefile"]),))
+    first = replace(first, files=(("coredns/Corefile", case["Corefile"]),))
     mesh.dns = replace(mesh.dns, configurations=(first, *rest))
     return mesh.judge
 

@@ -121,8 +121,8 @@ def dns(case, requirement):
     facts = Dns(
         configurations=tuple(read.configuration for read in listed.values()),
         servers=tuple(each for read in listed.values() for each in read.servers),
-        entrances=tuple(each for read in listed.values() for each in read.entrances),
-        answers=tuple(dns_answers(plan, clusters, listed)),
+        frontends=tuple(each for read in listed.values() for each in read.frontends),
+        responses=tuple(dns_answers(plan, clusters, listed)),
         namespaces=tuple((each.region, (each.namespace,)) for each in clusters),
         gaps=(
             *(Gap(region, "DNS configuration", str(results[region])) for region in results if region not in listed),

@@ -42,7 +42,7 @@ def recorded(profile):
 
 def without(facts, region):
     """DNS answers about the region stay: other clusters ask for its names all the same."""
-    names = {field.name for field in fields(facts)} - {"answers", "gaps"}
+    names = {field.name for field in fields(facts)} - {"responses", "gaps"}
     kept = {name: tuple(one for one in getattr(facts, name) if getattr(one, "region", "") != region) for name in names}
     return replace(facts, **kept, gaps=(Gap(region, "objects", "the API did not answer"),))
 

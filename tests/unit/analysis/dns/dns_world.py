@@ -77,7 +77,7 @@ def perfect_dns(lab: LabTopology) -> Dns:
             for r in lab.regions
             for n in r.nodes[:2]
         ),
-        answers=tuple(answers),
+        responses=tuple(answers),
         members=tuple(members),
         services=tuple(
             service
@@ -87,7 +87,7 @@ def perfect_dns(lab: LabTopology) -> Dns:
                 DatabaseService(r.name, r.name, "cockroachdb-public", False, False, r.plan.service_cidr[99]),
             )
         ),
-        entrances=tuple(entrance for r in lab.regions for entrance in _entrances(lab, r)),
+        frontends=tuple(frontend for r in lab.regions for frontend in _frontends(lab, r)),
         namespaces=tuple((r.name, (r.name,)) for r in lab.regions),
         outside=tuple((r.name, n.public_address, 53, DROPPED) for r in lab.regions for n in r.nodes),
     )
@@ -139,12 +139,12 @@ def change(dns: Dns, collection: str, where, **values) -> Dns:
 def rewrite(dns: Dns, region: str, edit) -> Dns:
     """With another Corefile in a region."""
     found = next(each for each in dns.configurations if each.region == region)
-    ((name, text),) = found.pieces
+    ((name, text),) = found.files
     assert edit(text) != text
-    return change(dns, "configurations", lambda each: each.region == region, pieces=((name, edit(text)),))
+    return change(dns, "configurations", lambda each: each.region == region, files=((name, edit(text)),))
 
 
-def _entrances(lab: LabTopology, region: LabRegion) -> list[DnsEntrance]:
+def _frontends(lab: LabTopology, region: LabRegion) -> list[DnsEntrance]:
     found = [
         DnsEntrance(region.name, "kube-dns", region.plan.dns_address, 53, protocol, True) for protocol in (UDP, TCP)
     ]
@@ -187,7 +187,7 @@ def _asked_in(lab: LabTopology, region: LabRegion) -> list[DnsAnswer]:
                 addresses=everyone,
                 targets=hosts,
             ),
-            answer(Purpose.DATABASE_ENTRANCE, public, other.name, addresses=(other.plan.service_cidr[99],)),
+            answer(Purpose.DATABASE_PUBLIC, public, other.name, addresses=(other.plan.service_cidr[99],)),
         ]
         found += [*names, *(replace(each, protocol=TCP) for each in names)]
         if other is region:

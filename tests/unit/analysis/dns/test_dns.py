@@ -100,7 +100,7 @@ def test_a_zone_may_stand_in_an_import_that_nobody_has_read(lab, plan, dns):
 
 def test_zones_in_a_config_map_that_k3s_writes_anew_are_told_before_they_are_lost(lab, plan, dns):
     a, b, c = regions(lab)
-    kept = change(dns, "configurations", lambda each: each.region == a, keeper="k3s")
+    kept = change(dns, "configurations", lambda each: each.region == a, reconciler="k3s")
     verdict = told.judge_lasting(plan, kept)
     assert verdict.outcome is VIOLATED
     assert [finding.subject.partition(" (")[0] for finding in verdict.findings] == [
@@ -114,8 +114,8 @@ def test_zones_in_a_config_map_that_k3s_writes_anew_are_told_before_they_are_los
 def test_zones_in_the_config_map_for_additions_outlive_k3s(lab, plan, dns):
     (region, *_), text = regions(lab), corefile(lab, lab.regions[0])
     at = text.index(f"{lab.regions[1].name}.svc")
-    pieces = (("coredns/Corefile", text[:at] + "import custom/*.server\n"), ("coredns-custom/a.server", text[at:]))
-    kept = change(dns, "configurations", lambda each: each.region == region, keeper="k3s", pieces=pieces)
+    files = (("coredns/Corefile", text[:at] + "import custom/*.server\n"), ("coredns-custom/a.server", text[at:]))
+    kept = change(dns, "configurations", lambda each: each.region == region, reconciler="k3s", files=files)
     assert told.judge_lasting(plan, kept).outcome is MET
     assert not told.judge_servers(plan, kept).warnings
 
@@ -235,12 +235,12 @@ def balanced(lab, dns):
     a, _, c = lab.regions
     targets = " ".join(f"{address}:{port}" for address, port in targets_of(lab, c))
     there = rewrite(dns, a.name, lambda text: text.replace(f"forward . {targets}", f"forward . {BALANCER}"))
-    asked = (answer.direct and (answer.source.region, answer.region) == (a.name, c.name) for answer in dns.answers)
+    asked = (answer.direct and (answer.source.region, answer.region) == (a.name, c.name) for answer in dns.responses)
     return replace(
         there,
-        answers=tuple(
+        responses=tuple(
             replace(answer, server=BALANCER, port=53) if direct else answer
-            for answer, direct in zip(dns.answers, asked, strict=True)
+            for answer, direct in zip(dns.responses, asked, strict=True)
         ),
     )
 
@@ -252,12 +252,12 @@ def judged_by_targets(plan, dns):
 
 def test_a_load_balancer_is_a_target_and_stands_for_all_servers(lab, plan, balanced):
     found = DnsEntrance(lab.regions[2].name, "kube-dns-lb", BALANCER, 53, ProbeProtocol.UDP, False, balancer=True)
-    assert judged_by_targets(plan, replace(balanced, entrances=(*balanced.entrances, found))) == {MET}
+    assert judged_by_targets(plan, replace(balanced, frontends=(*balanced.frontends, found))) == {MET}
 
 
 def test_a_load_balancer_that_is_known_by_name_only_leaves_its_address_open(lab, plan, dns, balanced):
     assert told.judge_targets(plan, balanced).outcome is VIOLATED
-    gap = Gap(lab.regions[2].name, "address of load balancer dns.elb.example", "not resolved", ("entrances",))
+    gap = Gap(lab.regions[2].name, "address of load balancer dns.elb.example", "not resolved", ("frontends",))
     assert judged_by_targets(plan, replace(balanced, gaps=(gap,))) == {INCONCLUSIVE}
 
 
@@ -265,7 +265,7 @@ def test_the_address_of_another_cluster_is_wrong_whatever_is_not_resolved(lab, p
     a, b, c = lab.regions
     (address, port), *_ = targets_of(lab, c)
     wrong = rewrite(dns, a.name, lambda text: text.replace(f"{address}:{port}", "{}:{}".format(*targets_of(lab, b)[0])))
-    gap = Gap(c.name, "address of load balancer dns.elb.example", "not resolved", ("entrances",))
+    gap = Gap(c.name, "address of load balancer dns.elb.example", "not resolved", ("frontends",))
     assert told.judge_targets(plan, replace(wrong, gaps=(gap,))).outcome is VIOLATED
 
 
@@ -275,7 +275,7 @@ def test_a_target_that_does_not_answer_is_told(lab, plan, dns, values):
     target = targets_of(lab, c)[-1]
     broken = change(
         dns,
-        "answers",
+        "responses",
         lambda answer: (
             answer.direct
             and answer.protocol is ProbeProtocol.UDP
@@ -340,21 +340,21 @@ def pod_answer(lab):
 
 def test_an_old_address_of_a_pod_is_told(lab, plan, dns):
     a, _, c = regions(lab)
-    broken = change(dns, "answers", pod_answer(lab), addresses=(IPv4Address("10.99.99.99"),))
+    broken = change(dns, "responses", pod_answer(lab), addresses=(IPv4Address("10.99.99.99"),))
     verdict = resolution.judge_members(plan, broken)
     assert verdict.outcome is VIOLATED
     assert findings(verdict) == [f"names of database pods of {c}, asked in {a}: NOERROR 10.99.99.99"]
 
 
 def test_a_name_that_is_not_there_and_silence_are_told_apart(lab, plan, dns):
-    absent = change(dns, "answers", pod_answer(lab), addresses=(), code="NXDOMAIN")
+    absent = change(dns, "responses", pod_answer(lab), addresses=(), code="NXDOMAIN")
     assert "NXDOMAIN" in resolution.judge_members(plan, absent).observed
-    silent = change(dns, "answers", pod_answer(lab), addresses=(), code="", outcome=ProbeOutcome.DROPPED)
+    silent = change(dns, "responses", pod_answer(lab), addresses=(), code="", outcome=ProbeOutcome.DROPPED)
     assert "no answer" in resolution.judge_members(plan, silent).observed
 
 
 def test_what_the_instrument_could_not_ask_is_no_violation(lab, plan, dns):
-    unsure = change(dns, "answers", pod_answer(lab), outcome=ProbeOutcome.INCONCLUSIVE, code="", addresses=())
+    unsure = change(dns, "responses", pod_answer(lab), outcome=ProbeOutcome.INCONCLUSIVE, code="", addresses=())
     assert resolution.judge_members(plan, unsure).outcome is INCONCLUSIVE
 
 
@@ -362,11 +362,11 @@ def test_a_list_without_a_member_and_one_with_a_stranger_are_told(lab, plan, dns
     def lists(answer):
         return answer.purpose is Purpose.DATABASE_MEMBERS
 
-    few = replace(dns, answers=tuple(replace(a, addresses=a.addresses[1:]) if lists(a) else a for a in dns.answers))
+    few = replace(dns, responses=tuple(replace(a, addresses=a.addresses[1:]) if lists(a) else a for a in dns.responses))
     many = replace(
         dns,
-        answers=tuple(
-            replace(a, addresses=(*a.addresses, IPv4Address("10.9.9.9"))) if lists(a) else a for a in dns.answers
+        responses=tuple(
+            replace(a, addresses=(*a.addresses, IPv4Address("10.9.9.9"))) if lists(a) else a for a in dns.responses
         ),
     )
     assert resolution.judge_lists(plan, few).outcome is VIOLATED
@@ -383,17 +383,17 @@ def test_a_list_without_a_member_and_one_with_a_stranger_are_told(lab, plan, dns
     ids=["none", "others", "elsewhere"],
 )
 def test_services_without_their_hosts_are_told(lab, plan, dns, values):
-    broken = change(dns, "answers", lambda answer: answer.kind == "SRV", **values)
+    broken = change(dns, "responses", lambda answer: answer.kind == "SRV", **values)
     assert resolution.judge_lists(plan, broken).outcome is VIOLATED
 
 
-def entrance(answer):
-    return answer.purpose is Purpose.DATABASE_ENTRANCE
+def frontend(answer):
+    return answer.purpose is Purpose.DATABASE_PUBLIC
 
 
 def test_the_name_that_clients_use_leads_to_its_service(lab, plan, dns):
     c = regions(lab)[2]
-    broken = change(dns, "answers", lambda a: entrance(a) and a.region == c, addresses=(), code="NXDOMAIN")
+    broken = change(dns, "responses", lambda a: frontend(a) and a.region == c, addresses=(), code="NXDOMAIN")
     verdict = resolution.judge_lists(plan, broken)
     assert verdict.outcome is VIOLATED
     assert "cockroachdb-public" in verdict.findings[0].expected
@@ -402,7 +402,7 @@ def test_the_name_that_clients_use_leads_to_its_service(lab, plan, dns):
 def test_a_service_for_clients_that_is_not_there_is_a_violation(lab, plan, dns):
     c = regions(lab)[2]
     services = tuple(each for each in dns.services if (each.region, each.headless) != (c, False))
-    without = change(dns, "answers", lambda a: entrance(a) and a.region == c, addresses=(), code="NXDOMAIN")
+    without = change(dns, "responses", lambda a: frontend(a) and a.region == c, addresses=(), code="NXDOMAIN")
     verdict = resolution.judge_lists(plan, replace(without, services=services))
     assert verdict.outcome is VIOLATED
     assert f"cluster {c}: there is no Service cockroachdb-public" in verdict.observed
@@ -412,7 +412,7 @@ def test_a_wrong_address_is_told_that_comes_over_tcp_only(lab, plan, dns):
     chosen = pod_answer(lab)
     broken = change(
         dns,
-        "answers",
+        "responses",
         lambda answer: chosen(answer) and answer.protocol is ProbeProtocol.TCP,
         addresses=(IPv4Address("10.99.99.99"),),
     )
@@ -422,7 +422,7 @@ def test_a_wrong_address_is_told_that_comes_over_tcp_only(lab, plan, dns):
 def test_silence_over_tcp_is_held_against_one_requirement_only(lab, plan, dns):
     silent = change(
         dns,
-        "answers",
+        "responses",
         lambda answer: answer.protocol is ProbeProtocol.TCP and answer.purpose is not Purpose.ABSENT,
         outcome=ProbeOutcome.DROPPED,
         code="",
@@ -437,7 +437,7 @@ def test_a_list_that_is_too_long_for_udp_counts_as_it_comes_over_tcp(lab, plan, 
     def cut(answer):
         return answer.purpose is Purpose.DATABASE_MEMBERS and answer.protocol is ProbeProtocol.UDP
 
-    assert resolution.judge_lists(plan, change(dns, "answers", cut, truncated=True, addresses=())).outcome is MET
+    assert resolution.judge_lists(plan, change(dns, "responses", cut, truncated=True, addresses=())).outcome is MET
 
 
 def test_short_names_that_do_not_resolve_are_told_with_the_search_list(lab, plan, dns):
@@ -456,7 +456,7 @@ def test_few_dots_are_remarked_on(lab, plan, dns):
 
 
 def test_pods_must_be_published_before_they_are_ready(lab, plan, dns):
-    broken = change(dns, "services", lambda service: service.headless, unready_too=False)
+    broken = change(dns, "services", lambda service: service.headless, publish_not_ready=False)
     assert resolution.judge_before_ready(plan, broken).outcome is VIOLATED
     broken = change(dns, "services", lambda service: service.headless, headless=False)
     assert resolution.judge_before_ready(plan, broken).outcome is VIOLATED
@@ -466,7 +466,7 @@ def test_an_unready_pod_without_a_name_is_told(lab, plan, dns):
     c = regions(lab)[2]
     unready = change(dns, "members", lambda member: member.region == c, ready=False)
     assert resolution.judge_before_ready(plan, unready).outcome is MET
-    nameless = change(unready, "answers", pod_answer(lab), addresses=(), code="NXDOMAIN")
+    nameless = change(unready, "responses", pod_answer(lab), addresses=(), code="NXDOMAIN")
     assert resolution.judge_before_ready(plan, nameless).outcome is VIOLATED
 
 
@@ -477,12 +477,12 @@ def test_absent_names_must_be_denied_at_once(lab, plan, dns, values):
     def absent(answer):
         return answer.purpose is Purpose.ABSENT and not answer.direct and answer.protocol is ProbeProtocol.UDP
 
-    assert resolution.judge_absent(plan, change(dns, "answers", absent, **values)).outcome is VIOLATED
+    assert resolution.judge_absent(plan, change(dns, "responses", absent, **values)).outcome is VIOLATED
 
 
 @pytest.mark.parametrize("purpose", [Purpose.LOCAL, Purpose.EXTERNAL])
 def test_usual_names_that_are_lost_are_told(lab, plan, dns, purpose):
-    broken = change(dns, "answers", lambda answer: answer.purpose is purpose, addresses=(), code="SERVFAIL")
+    broken = change(dns, "responses", lambda answer: answer.purpose is purpose, addresses=(), code="SERVFAIL")
     assert resolution.judge_usual_names(plan, broken).outcome is VIOLATED
 
 
@@ -498,13 +498,13 @@ def test_a_zone_that_is_silent_over_tcp_is_told_with_the_service(plan):
     dns = perfect_dns(lab)
     dns = replace(
         dns,
-        entrances=tuple(
-            e for e in dns.entrances if (e.region, e.service, e.protocol) != (c, "kube-dns-lb", ProbeProtocol.TCP)
+        frontends=tuple(
+            e for e in dns.frontends if (e.region, e.service, e.protocol) != (c, "kube-dns-lb", ProbeProtocol.TCP)
         ),
     )
     silent = change(
         dns,
-        "answers",
+        "responses",
         lambda a: a.protocol is ProbeProtocol.TCP and a.region == c,
         outcome=ProbeOutcome.DROPPED,
         code="",
@@ -526,10 +526,10 @@ def test_the_internet_gets_no_answer_where_the_operator_gets_in(lab, dns):
 
 def test_private_names_that_resolve_are_told(lab, plan, dns):
     private = change(
-        dns, "answers", lambda answer: answer.purpose is Purpose.PRIVATE, addresses=(IPv4Address("10.1.1.1"),)
+        dns, "responses", lambda answer: answer.purpose is Purpose.PRIVATE, addresses=(IPv4Address("10.1.1.1"),)
     )
     assert resolution.judge_private(plan, private).outcome is VIOLATED
-    broken = change(dns, "answers", lambda answer: answer.purpose is Purpose.PRIVATE, code="SERVFAIL")
+    broken = change(dns, "responses", lambda answer: answer.purpose is Purpose.PRIVATE, code="SERVFAIL")
     assert resolution.judge_private(plan, broken).outcome is INCONCLUSIVE
 
 
@@ -552,13 +552,13 @@ def test_a_cluster_of_one_node_cannot_lose_it(plan, dns):
 
 
 def test_unknown_upstreams_are_not_redundant(plan, dns):
-    assert told.judge_spare_upstreams(plan, replace(dns, entrances=())).outcome is INCONCLUSIVE
+    assert told.judge_spare_upstreams(plan, replace(dns, frontends=())).outcome is INCONCLUSIVE
 
 
 @pytest.mark.parametrize(
-    ("purpose", "requirement"), [(Purpose.DATABASE_POD, "NET-DNS-006"), (Purpose.DATABASE_ENTRANCE, "NET-DNS-008")]
+    ("purpose", "requirement"), [(Purpose.DATABASE_POD, "NET-DNS-006"), (Purpose.DATABASE_PUBLIC, "NET-DNS-008")]
 )
 def test_a_single_failed_query_is_a_gap(plan, dns, purpose, requirement):
-    first = next(answer for answer in dns.answers if answer.purpose is purpose)
-    dns = change(dns, "answers", first.__eq__, outcome=ProbeOutcome.INCONCLUSIVE)
+    first = next(answer for answer in dns.responses if answer.purpose is purpose)
+    dns = change(dns, "responses", first.__eq__, outcome=ProbeOutcome.INCONCLUSIVE)
     assert JUDGES[requirement](plan, dns).outcome is INCONCLUSIVE

@@ -30,7 +30,7 @@ northeurope.svc.cluster.local:53 {
 
 
 def read(text, **others):
-    return parse([("coredns/Corefile", text), *((name.replace("__", "/"), piece) for name, piece in others.items())])
+    return parse([("coredns/Corefile", text), *((name.replace("__", "/"), file) for name, file in others.items())])
 
 
 def told(text, *others):
@@ -238,7 +238,7 @@ def test_imports_bring_in_the_keys_of_the_custom_config_map_in_their_order():
     assert str(corefile.blocks[2].position) == "coredns-custom/b.server:1"
 
 
-def test_a_mistake_in_an_imported_piece_is_told_there():
+def test_a_mistake_in_an_imported_file_is_told_there():
     others = (("coredns-custom/a.server", WEST + "}\n"), ("coredns-custom/x.override", "lgo\n"))
     problems = parse([("coredns/Corefile", IMPORTING), *others]).problems
     assert [str(problem.position) for problem in problems] == [

@@ -19,7 +19,7 @@ from probes.observers.dns.resolution import (
     outside_targets,
     questions_of,
     read_complaints,
-    read_entrances,
+    read_frontends,
     read_member,
     read_service,
 )
@@ -102,14 +102,14 @@ def test_a_lab_is_listed_with_all_its_parts(topology):
     lab = topology("demo", engine=COCKROACHDB)
     region = lab.regions[0]
     listed = list_dns(Api(lab, region), lab.plan)
-    assert listed.configuration.pieces[0][0] == "coredns/Corefile"
+    assert listed.configuration.files[0][0] == "coredns/Corefile"
     assert len(listed.servers) == 2
     assert [member.pod for member in listed.members] == ["cockroachdb-0", "cockroachdb-1", "cockroachdb-2"]
     assert {service.name: service.headless for service in listed.services} == {
         "cockroachdb": True,
         "cockroachdb-public": False,
     }
-    inside = {(e.address, e.port) for e in listed.entrances if e.internal}
+    inside = {(e.address, e.port) for e in listed.frontends if e.internal}
     assert (region.plan.dns_address, 53) in inside
 
 
@@ -123,25 +123,25 @@ def test_a_text_that_cannot_be_read_counts_as_long_as_servers_go_on_saying_so(ci
 
 def test_a_config_map_that_k3s_brought_along_is_known_by_its_owner(cilium):
     api = Api(cilium, cilium.regions[0])
-    assert list_dns(api, cilium.plan).configuration.keeper == ""
+    assert list_dns(api, cilium.plan).configuration.reconciler == ""
     config_map = api.get("/api/v1/namespaces/kube-system/configmaps/coredns")
     config_map["metadata"]["annotations"] = {"objectset.rio.cattle.io/owner-gvk": "k3s.cattle.io/v1, Kind=Addon"}
-    assert list_dns(api, cilium.plan).configuration.keeper == "k3s"
+    assert list_dns(api, cilium.plan).configuration.reconciler == "k3s"
 
 
-def test_ports_of_nodes_are_entrances_with_their_protocols(cilium):
+def test_ports_of_nodes_are_frontends_with_their_protocols(cilium):
     region = cilium.regions[0]
-    found = [e for e in list_dns(Api(cilium, region), cilium.plan).entrances if not e.internal]
-    assert {entrance.address for entrance in found} == {node.address for node in region.nodes}
-    assert {entrance.port for entrance in found} == {region.dns_port}
-    assert {entrance.protocol for entrance in found} == {ProbeProtocol.UDP, ProbeProtocol.TCP}
+    found = [e for e in list_dns(Api(cilium, region), cilium.plan).frontends if not e.internal]
+    assert {frontend.address for frontend in found} == {node.address for node in region.nodes}
+    assert {frontend.port for frontend in found} == {region.dns_port}
+    assert {frontend.protocol for frontend in found} == {ProbeProtocol.UDP, ProbeProtocol.TCP}
 
 
-def test_services_that_lead_elsewhere_are_no_entrances(cilium):
+def test_services_that_lead_elsewhere_are_no_frontends(cilium):
     services = Api(cilium, cilium.regions[0]).items("/api/v1/services")
     others = [each for each in services if not each["metadata"]["name"].startswith("kube-dns")]
     assert others
-    assert not list(read_entrances("eastus", others, [], {}))
+    assert not list(read_frontends("eastus", others, [], {}))
 
 
 def behind_a_balancer(lab, **ingress):
@@ -153,9 +153,9 @@ def behind_a_balancer(lab, **ingress):
 
 
 @pytest.mark.parametrize("ingress", [{"ip": "127.0.0.1"}, {"hostname": "localhost"}])
-def test_load_balancers_are_entrances_by_address_and_by_name(cilium, ingress):
+def test_load_balancers_are_frontends_by_address_and_by_name(cilium, ingress):
     listed = behind_a_balancer(cilium, **ingress)
-    (found,) = {(str(e.address), e.port) for e in listed.entrances if e.balancer}
+    (found,) = {(str(e.address), e.port) for e in listed.frontends if e.balancer}
     assert found == ("127.0.0.1", 53)
     assert not listed.gaps
 
@@ -167,7 +167,7 @@ def test_a_load_balancer_whose_name_does_not_resolve_is_a_gap(cilium, monkeypatc
     monkeypatch.setattr(socket, "getaddrinfo", refuse)
     listed = behind_a_balancer(cilium, hostname="dns.elb.example")
     (gap,) = listed.gaps
-    assert (gap.region, gap.parts) == (cilium.regions[0].name, ("entrances",))
+    assert (gap.region, gap.parts) == (cilium.regions[0].name, ("frontends",))
     assert "dns.elb.example" in gap.error
 
 
@@ -180,7 +180,7 @@ def test_the_headless_service_publishes_unready_pods(cilium):
         if o["metadata"]["name"] == "cockroachdb" and o["kind"] == "Service"
     ]
     assert service.headless
-    assert service.unready_too
+    assert service.publish_not_ready
     assert service.ports == (("grpc", 26257), ("http", 8080))
 
 
