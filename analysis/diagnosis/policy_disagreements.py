@@ -19,7 +19,7 @@ def find_disagreements(plan: Plan, policies: Policies, enforcement: Enforcement)
     same nodes; what got through although it is denied says so in any case.
     """
     said = Said(plan, policies, enforcement.participants)
-    flows = [tried for tried in flows_of(enforcement) if tried.trial.way not in IN_TIME and tried.target.healthy]
+    flows = [tried for tried in flows_of(enforcement) if tried.trial.mode not in IN_TIME and tried.target.healthy]
     ways = Ways(flows)
     apart = [tried for tried in flows if _tells(tried, ways) and said.disagrees(tried)]
     found = []

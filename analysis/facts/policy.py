@@ -145,7 +145,7 @@ class Policies:
     namespaces: tuple[LabelledNamespace, ...] = ()
     accounts: tuple[LabelledAccount, ...] = ()
     admissions: tuple[Admission, ...] = ()
-    knowledge: tuple[RemoteKnowledge, ...] = ()
+    remotes: tuple[RemoteKnowledge, ...] = ()
     settings: tuple[tuple[str, str, str], ...] = ()
     services: tuple[NamedService, ...] = ()
     gaps: tuple[Gap, ...] = ()
@@ -186,7 +186,7 @@ class Party(str, Enum):
     ROLE = "role"
     """A pod of ours that wears a role's labels."""
 
-    STRANGER = "stranger"
+    STRANGER = "no-role"
     """A pod of ours without the labels of any role."""
 
     MEMBER = "member"
@@ -244,8 +244,8 @@ class FlowTrial:
     protocol: str
     port: int
     outcome: ProbeOutcome
-    way: Way = Way.DIRECT
-    heard: bool | None = None
+    mode: Way = Way.DIRECT
+    received: bool | None = None
     control: bool | None = None
     detail: str = ""
 

@@ -294,7 +294,7 @@ def _ports(ports: Iterable[tuple[str, str, int]]) -> tuple[tuple[str, Protocol, 
 def _options(policies: Policies, plan: Plan) -> EngineOptions:
     """What holds for the whole mesh."""
     return EngineOptions(
-        federation=any(each.source == "federation" for each in policies.knowledge),
+        federation=any(each.source == "federation" for each in policies.remotes),
         pod_cidrs=tuple(str(region.pod_cidr) for region in plan.regions),
         cluster_names={region.name: region.cluster_name for region in plan.regions if region.cluster_name},
     )

@@ -11,7 +11,7 @@ pytestmark = pytest.mark.needs("policy")
 
 @pytest.mark.requirement("NET-POL-007")
 def test_other_ports_are_blocked(plan, facts, evidence, require):
-    evidence.text("openings.md", openings_table(plan, facts.policies, facts.enforcement))
+    evidence.text("access.md", openings_table(plan, facts.policies, facts.enforcement))
     require(judge_other_ports(plan, facts.policies, facts.enforcement))
 
 

@@ -37,7 +37,7 @@ def test_what_must_pass_does_and_whatever_has_controls_does_not(enforcement):
     stopped = [trial for trial in enforcement.trials if trial.control is not None]
     assert {trial.outcome for trial in stopped} == {ProbeOutcome.DROPPED}
     assert {trial.control for trial in stopped} == {True}
-    assert True not in {trial.heard for trial in stopped}
+    assert True not in {trial.received for trial in stopped}
     passing = [trial for trial in enforcement.trials if trial.control is None]
     assert {trial.outcome for trial in passing} <= {ProbeOutcome.OPEN, ProbeOutcome.REFUSED}
 
@@ -58,7 +58,7 @@ def test_what_policy_says_is_all_read_and_taken_again_by_the_api(placed):
     assert not said.gaps
     assert {one.region for one in said.objects if one.kind == "GlobalNetworkPolicy"} == set(placed[0].regions)
     assert {(admission.accepted, admission.dropped) for admission in said.admissions} == {(True, ())}
-    assert {known.in_sync for known in said.knowledge} == {True}
+    assert {known.in_sync for known in said.remotes} == {True}
 
 
 def test_a_temporary_policy_denies_until_it_is_deleted_and_no_other_policy_changes(placed):

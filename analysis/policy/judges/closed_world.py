@@ -39,7 +39,7 @@ def remainder_findings(
     """
     world, found = remainder_of(policies, plan, probe_addresses(enforcement.participants))
     may_federate = world.engine is Engine.CALICO and not world.options.federation
-    unread = [gap for gap in policies.gaps if gap.concerns(*_INPUTS) or (may_federate and gap.concerns("knowledge"))]
+    unread = [gap for gap in policies.gaps if gap.concerns(*_INPUTS) or (may_federate and gap.concerns("remotes"))]
     unknown = [each for each in found.unknown if direction in (None, each.direction)]
     gaps = [
         *gap_findings(unread),

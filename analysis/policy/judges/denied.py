@@ -64,7 +64,7 @@ def judge_strangers(plan: Plan, policies: Policies, enforcement: Enforcement) ->
         [
             tried
             for tried in _unmeant(plan, enforcement)
-            if tried.trial.way is Way.SPOOFED
+            if tried.trial.mode is Way.SPOOFED
             or (role_of(tried.target) == DATABASE and role_of(tried.source) != DATABASE)
         ],
         Said(plan, policies, enforcement.participants),
@@ -115,7 +115,7 @@ def judge_destinations(plan: Plan, policies: Policies, enforcement: Enforcement)
 
 def _unmeant(plan: Plan, enforcement: Enforcement) -> list[Tried]:
     """What was tried although it was not meant to get through."""
-    return [tried for tried in flows_by_intent(enforcement, intent_of(plan))[False] if tried.trial.way not in IN_TIME]
+    return [tried for tried in flows_by_intent(enforcement, intent_of(plan))[False] if tried.trial.mode not in IN_TIME]
 
 
 def _without_sctp(enforcement: Enforcement) -> Iterator[str]:
@@ -139,24 +139,24 @@ def _over_ipv6(enforcement: Enforcement) -> Iterator[Finding]:
 
 def _without_disguises(enforcement: Enforcement) -> Iterator[str]:
     """Where nobody posed as a pod of the database: that is for the owner to allow."""
-    if disguises := [gap for gap in enforcement.gaps if gap.parts == ("no-disguises",)]:
+    if disguises := [gap for gap in enforcement.gaps if gap.parts == ("spoofing-disabled",)]:
         told = listed((f"{gap.subject}: {gap.error}" for gap in disguises), limit=SHOWN_DETOURS)
         yield f"whether somebody can pose as a database pod was not tried: {told}"
 
 
 def _shut_detours(enforcement: Enforcement) -> Iterator[str]:
     """Node ports that lead not even to a stranger, so that nobody can go around policy by them."""
-    if shut := [gap for gap in enforcement.gaps if gap.parts == ("shut-node-ports",)]:
+    if shut := [gap for gap in enforcement.gaps if gap.parts == ("closed-node-ports",)]:
         told = listed((f"{gap.region}: {gap.subject}: {gap.error}" for gap in shut), limit=SHOWN_DETOURS)
         yield f"some node ports are no way around policy, as they lead nowhere: {told}"
 
 
 def _untried_ways(enforcement: Enforcement) -> Iterator[Finding]:
     """Ways around policy that may be there, and that nobody could try."""
-    failed = [gap for gap in enforcement.gaps if gap.parts in (("node-ports",), ("disguises",))]
+    failed = [gap for gap in enforcement.gaps if gap.parts in (("node-ports",), ("spoofing",))]
     yield from gap_findings(failed)
-    known = any({"node-ports", "shut-node-ports"} & {*gap.parts} for gap in enforcement.gaps)
-    if not known and not any(trial.way is Way.NODE_PORT for trial in enforcement.trials):
+    known = any({"node-ports", "closed-node-ports"} & {*gap.parts} for gap in enforcement.gaps)
+    if not known and not any(trial.mode is Way.NODE_PORT for trial in enforcement.trials):
         told = "nobody tried any: it takes probe pods in the nodes' network"
         yield Finding("node ports", "to be tried as a way around policy", told)
 

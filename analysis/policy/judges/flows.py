@@ -181,7 +181,7 @@ def subject(tried: Tried) -> str:
 def kinds(group: Iterable[Tried]) -> str:
     """The protocols and ports of a group, and how they were tried where it was not the ordinary way."""
     return listed(
-        dict.fromkeys(tried.flow + ("" if tried.direct else f" ({tried.trial.way.value})") for tried in group)
+        dict.fromkeys(tried.flow + ("" if tried.direct else f" ({tried.trial.mode.value})") for tried in group)
     )
 
 
@@ -201,7 +201,7 @@ def let_through(group: list[Tried], said: Said) -> Finding:
 
 def _cause(tried: Tried, said: Said) -> str | None:
     """Why it got through."""
-    if tried.trial.way is Way.SPOOFED:
+    if tried.trial.mode is Way.SPOOFED:
         return POSING
     return None if said.decide(tried) is None else NOT_DONE if said.disagrees(tried) else LEFT_OPEN
 

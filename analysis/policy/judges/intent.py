@@ -19,7 +19,7 @@ def meant(intent: PolicyPlan, tried: Tried) -> bool | None:
     are known.
     """
     source, target, trial = tried.source, tried.target, tried.trial
-    if trial.way is Way.SPOOFED:
+    if trial.mode is Way.SPOOFED:
         return False  # whoever is called so
     if asks_dns(tried):
         return True if role_of(source) and source.region == target.region else None
@@ -30,7 +30,7 @@ def meant(intent: PolicyPlan, tried: Tried) -> bool | None:
     listed = trial.protocol == "TCP" and trial.port in intent.ports(
         (role_of(source), source.region), (role_of(target), target.region)
     )
-    if trial.way is Way.NODE_PORT and listed:
+    if trial.mode is Way.NODE_PORT and listed:
         return None  # it arrives with the address of a node, which an intent about pods does not speak of
     return listed
 

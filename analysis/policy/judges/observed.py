@@ -40,7 +40,7 @@ class Tried:
     def fate(self) -> Fate:
         """What became of it. A refusal where nobody listens comes from the target itself, so it arrived there."""
         trial = self.trial
-        if trial.outcome is ProbeOutcome.OPEN or trial.heard:
+        if trial.outcome is ProbeOutcome.OPEN or trial.received:
             return Fate.PASSED
         if trial.outcome is ProbeOutcome.REFUSED and not self.listened:
             return Fate.PASSED
@@ -49,7 +49,7 @@ class Tried:
     @property
     def listened(self) -> bool:
         """Whether a listener of ours was behind the port."""
-        return self.trial.heard is not None or (self.trial.protocol, self.trial.port) in self.target.listening
+        return self.trial.received is not None or (self.trial.protocol, self.trial.port) in self.target.listening
 
     @property
     def doubt(self) -> str:
@@ -65,7 +65,7 @@ class Tried:
             return "the control, which must pass, did not pass either"
         if trial.outcome is ProbeOutcome.PROHIBITED:
             return ""
-        if self.listened and trial.heard is None:
+        if self.listened and trial.received is None:
             return (
                 f"the listener could not be asked whether it had heard anything: {trial.detail or 'no reason was kept'}"
             )
@@ -81,7 +81,7 @@ class Tried:
     @property
     def direct(self) -> bool:
         """Whether it was an ordinary new connection."""
-        return self.trial.way is Way.DIRECT
+        return self.trial.mode is Way.DIRECT
 
     def between(self, source: str, target: str) -> bool:
         """Whether it went from pods of one role to pods of another; members have theirs too."""

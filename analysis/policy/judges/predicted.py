@@ -151,7 +151,7 @@ class Said:
 
     def _predict(self, tried: Tried) -> Decision | None:
         trial = tried.trial
-        if trial.way is Way.SPOOFED or not self._policies.endpoints:
+        if trial.mode is Way.SPOOFED or not self._policies.endpoints:
             return None
         if tried.source.region in self._unread or tried.target.region in self._unread:
             return None

@@ -58,7 +58,7 @@ def judge_new_connections(plan: Plan, policies: Policies, enforcement: Enforceme
     Connections that were there before may go on, as conntrack has it; that is told, and judged by nobody.
     """
     intent, said = intent_of(plan), Said(plan, policies, enforcement.participants)
-    flows = [tried for tried in flows_of(enforcement) if tried.trial.way in (Way.LABELLED_LATER, Way.AFTER_RESTART)]
+    flows = [tried for tried in flows_of(enforcement) if tried.trial.mode in (Way.LABELLED_LATER, Way.AFTER_RESTART)]
     after, unlike = about_database((tried for tried in flows if not _unlabelled(tried)), said)
     let_in = [tried for tried in after if tried.fate is Fate.PASSED and meant(intent, tried) is False]
     ways = ways_of(enforcement)
@@ -72,9 +72,9 @@ def judge_new_connections(plan: Plan, policies: Policies, enforcement: Enforceme
     ]
     never_open = [tried for tried in flows if _unlabelled(tried) and tried.fate is not Fate.PASSED]
     required: dict[Hashable, str] = {
-        (region.name, way): f"a pod of {region.name} {words}"
+        (region.name, mode): f"a pod of {region.name} {words}"
         for region in plan.regions
-        for way, words in ((Way.LABELLED_LATER, "that gets its label later"), (Way.AFTER_RESTART, "made anew"))
+        for mode, words in ((Way.LABELLED_LATER, "that gets its label later"), (Way.AFTER_RESTART, "made anew"))
     }
     return conclude(
         expected="policy holds for every new connection to a pod, from the moment that it has its label",
@@ -89,7 +89,7 @@ def judge_new_connections(plan: Plan, policies: Policies, enforcement: Enforceme
             *unlike,
             *(open_question(group) for group in by_pair(doubtful).values()),
             *(_never_open(group) for group in by_pair(never_open).values()),
-            *untried(required, {(tried.target.region, tried.trial.way) for tried in flows}),
+            *untried(required, {(tried.target.region, tried.trial.mode) for tried in flows}),
         ],
         warnings=tuple(_established(enforcement)),
         remedy="see whether the node's agent follows changes of labels and new pods",
@@ -98,7 +98,7 @@ def judge_new_connections(plan: Plan, policies: Policies, enforcement: Enforceme
 
 def _unlabelled(tried: Tried) -> bool:
     """Whether it was made before the pod had its label."""
-    return tried.trial.way is Way.LABELLED_LATER and tried.trial.detail.startswith(BEFORE)
+    return tried.trial.mode is Way.LABELLED_LATER and tried.trial.detail.startswith(BEFORE)
 
 
 def _shut_out(group: list[Tried]) -> Finding:
@@ -113,7 +113,7 @@ def _never_open(group: list[Tried]) -> Finding:
 
 def _established(enforcement: Enforcement) -> Iterator[str]:
     """What became of connections that were there before policy took hold."""
-    flows = [tried for tried in flows_of(enforcement) if tried.trial.way is Way.ESTABLISHED]
+    flows = [tried for tried in flows_of(enforcement) if tried.trial.mode is Way.ESTABLISHED]
     for fate, words in ((Fate.PASSED, "went on"), (Fate.STOPPED, "ended")):
         if alike := [tried for tried in flows if tried.fate is fate]:
             where = listed(dict.fromkeys(f"{tried.target.region}" for tried in alike))

@@ -24,15 +24,15 @@ _CAUSES = {
 
 def judge_remote_endpoints(plan: Plan, policies: Policies) -> Verdict:
     """NET-POL-016: every engine knows the database pods of every other cluster, and nobody else as such."""
-    knowledge: defaultdict[tuple[str, str], list[RemoteKnowledge]] = defaultdict(list)
-    for known in policies.knowledge:
-        knowledge[known.region, known.remote].append(known)
-    gaps = gap_findings(policies.gaps, "knowledge", "endpoints")
-    unread = {gap.region for gap in policies.gaps if gap.concerns("knowledge", "endpoints")}
+    remotes: defaultdict[tuple[str, str], list[RemoteKnowledge]] = defaultdict(list)
+    for known in policies.remotes:
+        remotes[known.region, known.remote].append(known)
+    gaps = gap_findings(policies.gaps, "remotes", "endpoints")
+    unread = {gap.region for gap in policies.gaps if gap.concerns("remotes", "endpoints")}
     violations: list[Finding] = []
     examined = 0
     for here, there in plan.ordered_pairs():
-        told = knowledge.get((here.name, there.name), [])
+        told = remotes.get((here.name, there.name), [])
         subject = f"engine of {here.name}, pods of {there.name}"
         if not told:
             if here.name not in unread:

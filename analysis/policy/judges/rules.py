@@ -57,7 +57,7 @@ def judge_matching(plan: Plan, policies: Policies) -> Verdict:
     world = replace(world, endpoints=(*world.endpoints, *_declared(plan, policies)))
     dead = dead_rules(world) if policies.endpoints else ()
     unmatched = _without_test_copies(plan, world, [each for each in dead if each.reason in NOBODY])
-    inputs = ("objects", "endpoints", "namespaces", "accounts", "services", "settings", "knowledge")
+    inputs = ("objects", "endpoints", "namespaces", "accounts", "services", "settings", "remotes")
     return conclude(
         expected="every selector of a policy and of its rules matches an endpoint or a network set",
         examined=len(world.policies) if policies.endpoints else 0,

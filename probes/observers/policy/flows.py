@@ -79,7 +79,7 @@ class Flow:
     target: int
     kind: str
     port: int
-    way: Way = Way.DIRECT
+    mode: Way = Way.DIRECT
     must_pass: bool = False
     controls: tuple[Flow, ...] = ()
     through: tuple[str, int] | None = None
@@ -125,7 +125,7 @@ def _in_doubt(flow: Flow, trial: FlowTrial, deaf: Container[int]) -> bool:
     return (
         trial.control is False
         or (flow.must_pass and trial.outcome not in PASSED)
-        or (flow.target in deaf and trial.heard is None)
+        or (flow.target in deaf and trial.received is None)
     )
 
 
@@ -158,7 +158,7 @@ def _try_once(mesh: Mesh, sides: Sequence[Side], flows: Sequence[Flow], *, timeo
         for place in range(3)
     )
     told = _hear(mesh, sides, {flow.target for flow in flows if not flow.through})
-    heard = {number: seen for number, seen in told.items() if not isinstance(seen, ProbeError)}
+    received = {number: seen for number, seen in told.items() if not isinstance(seen, ProbeError)}
     deaf = {number: str(seen) for number, seen in told.items() if isinstance(seen, ProbeError)}
     passed = [{flow for flow, told in each.items() if _proves(flow, told.outcome)} for each in (before, after)]
     return Tried(
@@ -169,8 +169,8 @@ def _try_once(mesh: Mesh, sides: Sequence[Side], flows: Sequence[Flow], *, timeo
                 PROTOCOLS[flow.kind],
                 flow.port,
                 answers[flow].outcome,
-                flow.way,
-                heard=_was_heard(sides, flow, answers[flow], heard.get(flow.target)),
+                flow.mode,
+                received=_was_heard(sides, flow, answers[flow], received.get(flow.target)),
                 control=all(set(flow.controls) <= each for each in passed) if flow.controls else None,
                 detail=": ".join(filter(None, (_way_in(flow), answers[flow].detail, deaf.get(flow.target, "")))),
             )

@@ -16,7 +16,7 @@ from probes.observers.policy.flows import TIMEOUT_S, Flow, Tried, knock, try_flo
 from probes.observers.policy.matrix import Scene, first_of_each_region
 from probes.runtime.mesh import Mesh
 
-SHUT = "shut-node-ports"
+SHUT = "closed-node-ports"
 """The part of what is tried that gaps about node ports name which lead nowhere."""
 
 

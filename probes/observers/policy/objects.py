@@ -95,8 +95,8 @@ def read_policies(mesh: Mesh) -> Policies:
         "settings": lambda cluster: Policies((), (), settings=tuple(_read_settings(cluster, plan.cni))),
     }
     if plan.cni is Cni.CALICO_BGP:
-        readers["knowledge"] = lambda cluster: Policies(
-            (), (), knowledge=(*read_federation(cluster, plan), *read_network_sets(cluster, plan))
+        readers["remotes"] = lambda cluster: Policies(
+            (), (), remotes=(*read_federation(cluster, plan), *read_network_sets(cluster, plan))
         )
     tasks = [(region, part) for region in mesh.regions for part in readers]
     told = mesh.each(tasks, lambda task: task[0], lambda cluster, task: readers[task[1]](cluster))

@@ -34,7 +34,7 @@ NODE_PORTS = "node-ports"
 PART = "policy"
 """What the label `meshproof/probe` of these pods says."""
 
-DOORS = "doors"
+DOORS = "policy"
 """What a pod's doors are asked by, behind its name."""
 
 LIFE = timedelta(minutes=15)
@@ -148,7 +148,7 @@ def new_actor(fleet: Fleet, region: str, node: str, role: str, *, party: Party =
     """One that is still to be created, under a name that no other ever had."""
     policy = fleet.plan.policy
     assert policy is not None
-    kind = re.sub(r"[^a-z0-9]+", "-", (role or "stranger").lower())[:12].strip("-")
+    kind = re.sub(r"[^a-z0-9]+", "-", (role or "no-role").lower())[:12].strip("-")
     name = deploy.pod_name(secrets.token_hex(3), node, kind)
     return Actor(ProbePod(region, node, policy.namespace or fleet.probe_namespace, name, on_host=False), party, role)
 

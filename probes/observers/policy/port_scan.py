@@ -100,7 +100,7 @@ def _region(scene: Scene, place: int) -> str:
 def _open(cluster: Cluster, side: Side, ports: Sequence[int]) -> tuple[int, ...]:
     """Open UDP doors; those that are open. Raises ProbeError."""
     assert side.pod is not None
-    return tuple(port for _, port in open_doors(cluster, side.pod, "swept", {"udp": ports}, life=LIFE, within=WITHIN))
+    return tuple(port for _, port in open_doors(cluster, side.pod, "sweep", {"udp": ports}, life=LIFE, within=WITHIN))
 
 
 def _doors(told: tuple[int, ...] | ProbeError) -> tuple[int, ...]:

@@ -121,7 +121,7 @@ def _with(scene: Scene, actor: Actor) -> tuple[Scene, int]:
     return Scene(scene.policy, scene.services_routed, (*scene.sides, side_of(actor))), len(scene.sides)
 
 
-def _flows(scene: Scene, target: int, way: Way) -> tuple[list[Flow], list[Flow]]:
+def _flows(scene: Scene, target: int, mode: Way) -> tuple[list[Flow], list[Flow]]:
     """From a stranger and from a database pod of another region, where there is one; what must be stopped, what not."""
     region = scene.sides[target].participant.region
 
@@ -132,7 +132,7 @@ def _flows(scene: Scene, target: int, way: Way) -> tuple[list[Flow], list[Flow]]
     database = elsewhere(scene.places(Party.ROLE, DATABASE))[:1]
     ports = {ARBITRARY, *(port for place in database for port in scene.must_pass(place, target))}
     tried = [
-        replace(flow, way=way)
+        replace(flow, mode=mode)
         for source in (*strangers, *database)
         for flow in scene.doors(source, target)
         if flow.kind == "tcp" and flow.port in ports
@@ -170,7 +170,7 @@ def _sink(cluster: Cluster, pod: ProbePod) -> int:
     """Start a listener that takes whatever comes, for connections that stand; its port. Raises ProbeError."""
     operation: Operation = {
         "op": "listen",
-        "name": f"{pod.name}-kept",
+        "name": f"{pod.name}-sink",
         "identity": pod.identity,
         "address": str(pod.address),
         "sink": [deploy.SINK_PORT],

@@ -74,7 +74,7 @@ def read_identities(mesh: Mesh, pods: Collection[PolicyEndpoint]) -> Policies:
         return told["status"].read(parse_status), [entry.prefix for entry in told["ipcache"].read(parse_ipcache)]
 
     agents, gaps = all_agents(mesh, "pods of other clusters")
-    knowledge: list[RemoteKnowledge] = []
+    remotes: list[RemoteKnowledge] = []
     for agent, told in ask_agents(mesh, agents, questions, read):
         if isinstance(told, ProbeError):
             gaps.append(Gap(agent.region, f"node {agent.node}: pods of other clusters", str(told)))
@@ -82,8 +82,8 @@ def read_identities(mesh: Mesh, pods: Collection[PolicyEndpoint]) -> Policies:
         status, known = told
         for region in mesh.fleet.plan.others(agent.region):
             networks = tuple(network for network in known if addresses.get(network[0]) == region.name)
-            knowledge.append(_known_to(agent, region, networks, status))
-    return Policies((), (), knowledge=tuple(knowledge), gaps=tuple(replace(gap, parts=("knowledge",)) for gap in gaps))
+            remotes.append(_known_to(agent, region, networks, status))
+    return Policies((), (), remotes=tuple(remotes), gaps=tuple(replace(gap, parts=("remotes",)) for gap in gaps))
 
 
 def _known_to(

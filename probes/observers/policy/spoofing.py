@@ -25,10 +25,10 @@ from probes.observers.policy.pods import may_craft
 from probes.runtime.agent_client import Operation, run_agent
 from probes.runtime.mesh import Mesh
 
-DISGUISES = "disguises"
+DISGUISES = "spoofing"
 """The part of what is tried that gaps about them name."""
 
-NO_DISGUISES = "no-disguises"
+NO_DISGUISES = "spoofing-disabled"
 """The same, where nobody was allowed to try: that is for the owner to choose."""
 
 AS_IT_IS = 255
@@ -118,7 +118,7 @@ def _try(cluster: Cluster, scene: Scene, disguise: _Disguise) -> FlowTrial:
         port,
         ProbeOutcome.OPEN if arrived else ProbeOutcome.DROPPED,
         Way.SPOOFED,
-        heard=arrived,
+        received=arrived,
         control=True,
         detail=f"with the address of {victim.participant.name}",
     )

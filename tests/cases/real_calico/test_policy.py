@@ -70,7 +70,7 @@ def facts(document=None, also_listed=(), more=()):
     ]
     in_default = PolicyEndpoint(EAST, "default", "shell", "n1", world.address(EAST, 99), False, (), "default")
     found = [stored(region, each) for region in REGIONS for each in objects(region, document or policy(), also_listed)]
-    return replace(base, objects=(*found, *more), endpoints=(*members, *others, in_default), knowledge=())
+    return replace(base, objects=(*found, *more), endpoints=(*members, *others, in_default), remotes=())
 
 
 def crosses(trial):
@@ -82,7 +82,7 @@ def probed():
     seen = world.without(
         world.enforcement(), "trials", lambda each: each.port == world.ETCD or (each.port == 53 and crosses(each))
     )
-    recreated = world.passed(world.role(WEST), world.role(EAST), world.SQL, way=world.Way.AFTER_RESTART)
+    recreated = world.passed(world.role(WEST), world.role(EAST), world.SQL, mode=world.Way.AFTER_RESTART)
     return replace(seen, trials=(*seen.trials, recreated))
 
 
@@ -93,7 +93,7 @@ def unlisted():
         "trials",
         lambda each: crosses(each) and PARTICIPANTS[each.source].party is Party.ROLE,
         outcome=ProbeOutcome.DROPPED,
-        heard=False,
+        received=False,
     )
 
 

@@ -57,7 +57,7 @@ def test_a_broken_path_is_no_disagreement():
             and enforcement().participants[trial.target].region == WEST
         ),
         outcome=silenced(enforcement(), role(EAST), role(WEST), SQL).trials[0].outcome.__class__.DROPPED,
-        heard=False,
+        received=False,
     )
     assert found(facts) == ()
 

@@ -53,7 +53,7 @@ def test_networkpolicy_is_a_kind_of_two_groups() -> None:
         ),
         endpoints=(pod("front"), pod("agent", host_network=True), pod("coming", address=None)),
         namespaces=(LabelledNamespace("us-east-1", "web", (("team", "front"),)),),
-        knowledge=(RemoteKnowledge("us-east-1", "", "us-east-2", "federation", True),),
+        remotes=(RemoteKnowledge("us-east-1", "", "us-east-2", "federation", True),),
     )
     world = world_of(policies, plans()[0])
     assert world.engine is Engine.CALICO

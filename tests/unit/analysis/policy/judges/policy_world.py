@@ -52,7 +52,7 @@ def _participants():
                 LISTENING,
             )
         yield Participant(
-            region, Party.STRANGER, "stranger", address(region, 40), "", f"{region}-node-2", PROBES, LISTENING
+            region, Party.STRANGER, "no-role", address(region, 40), "", f"{region}-node-2", PROBES, LISTENING
         )
         yield Participant(
             region, Party.MEMBER, "cockroachdb-0", address(region, 50), DATABASE, f"{region}-node-3", region
@@ -87,13 +87,13 @@ def member(region):
 
 
 def passed(source, target, port, protocol="TCP", **fields):
-    heard = True if (protocol, port) in PARTICIPANTS[target].listening else None
-    return FlowTrial(source, target, protocol, port, ProbeOutcome.OPEN, heard=heard, **fields)
+    received = True if (protocol, port) in PARTICIPANTS[target].listening else None
+    return FlowTrial(source, target, protocol, port, ProbeOutcome.OPEN, received=received, **fields)
 
 
 def stopped(source, target, port, protocol="TCP", **fields):
-    heard = False if (protocol, port) in PARTICIPANTS[target].listening else None
-    told = {"heard": heard, "control": True, **fields}
+    received = False if (protocol, port) in PARTICIPANTS[target].listening else None
+    told = {"received": received, "control": True, **fields}
     return FlowTrial(source, target, protocol, port, ProbeOutcome.DROPPED, **told)
 
 
@@ -113,21 +113,21 @@ def _trials():
             if here != there:
                 yield passed(stranger(here), stranger(there), SQL)
                 yield passed(stranger(here), stranger(there), OTHER_PORT, "UDP")
-                yield stopped(find(here, Party.NODE), role(there), SQL, way=Way.NODE)
+                yield stopped(find(here, Party.NODE), role(there), SQL, mode=Way.NODE)
                 yield passed(role(here), find(there, Party.DNS), 53)
         yield passed(role(here), role(here, STORE), ETCD)
         yield passed(role(here), find(here, Party.DNS), 53, "UDP")
         yield passed(role(here), find(here, Party.DNS), 53)
         yield stopped(role(here), outside, PLAN.egress.port)
-        yield stopped(stranger(here), role(here, CLIENT), PROBE_PORT, "UDP", heard=False, way=Way.SPOOFED)
-        yield stopped(stranger(here), role(here), SQL, way=Way.FRAGMENTED)
-        yield stopped(stranger(here), role(here), OTHER_PORT, way=Way.NODE_PORT)
-        for way in (Way.LABELLED_LATER, Way.AFTER_RESTART):
-            if way is Way.LABELLED_LATER:
-                yield passed(stranger(here), role(here), SQL, way=way, detail="before the label")
-            yield passed(role(here), role(here, index=1), SQL, way=way, detail="after the label")
-            yield stopped(stranger(here), role(here), SQL, way=way, detail="after the label")
-        yield passed(stranger(here), role(here), SQL, way=Way.ESTABLISHED)
+        yield stopped(stranger(here), role(here, CLIENT), PROBE_PORT, "UDP", received=False, mode=Way.SPOOFED)
+        yield stopped(stranger(here), role(here), SQL, mode=Way.FRAGMENTED)
+        yield stopped(stranger(here), role(here), OTHER_PORT, mode=Way.NODE_PORT)
+        for mode in (Way.LABELLED_LATER, Way.AFTER_RESTART):
+            if mode is Way.LABELLED_LATER:
+                yield passed(stranger(here), role(here), SQL, mode=mode, detail="before the label")
+            yield passed(role(here), role(here, index=1), SQL, mode=mode, detail="after the label")
+            yield stopped(stranger(here), role(here), SQL, mode=mode, detail="after the label")
+        yield passed(stranger(here), role(here), SQL, mode=Way.ESTABLISHED)
 
 
 def _sweeps():
@@ -254,10 +254,10 @@ def without(facts, part, where):
     return replace(facts, **{part: tuple(item for item in items if not where(item))})
 
 
-def between(source, target, port=None, protocol=None, way=Way.DIRECT):
+def between(source, target, port=None, protocol=None, mode=Way.DIRECT):
     """Picks trials from one participant to another."""
     return lambda trial: (
-        (trial.source, trial.target, trial.way) == (source, target, way)
+        (trial.source, trial.target, trial.mode) == (source, target, mode)
         and port in (None, trial.port)
         and protocol in (None, trial.protocol)
     )
@@ -265,9 +265,9 @@ def between(source, target, port=None, protocol=None, way=Way.DIRECT):
 
 def opened(facts, *args, **fields):
     """The facts with those trials got through."""
-    return change(facts, "trials", between(*args, **fields), outcome=ProbeOutcome.OPEN, heard=True)
+    return change(facts, "trials", between(*args, **fields), outcome=ProbeOutcome.OPEN, received=True)
 
 
 def silenced(facts, *args, **fields):
     """The facts with those trials unanswered."""
-    return change(facts, "trials", between(*args, **fields), outcome=ProbeOutcome.DROPPED, heard=False)
+    return change(facts, "trials", between(*args, **fields), outcome=ProbeOutcome.DROPPED, received=False)

@@ -36,7 +36,7 @@ def facts(copied_to=TESTS, app="cockroachdb"):
         )
 
     originals = {policy(pod.region, pod.namespace, "cockroachdb") for pod in members}
-    return replace(base, objects=(*originals, *(policy(each, copied_to, app) for each in world.REGIONS)), knowledge=())
+    return replace(base, objects=(*originals, *(policy(each, copied_to, app) for each in world.REGIONS)), remotes=())
 
 
 @pytest.mark.parametrize(
@@ -51,7 +51,7 @@ def test_probes_count_if_a_controller_listed_them_and_are_inconclusive_otherwise
     def crosses(trial):
         return world.PARTICIPANTS[trial.source].region != world.PARTICIPANTS[trial.target].region
 
-    dropped = world.change(world.enforcement(), "trials", crosses, outcome=world.ProbeOutcome.DROPPED, heard=False)
+    dropped = world.change(world.enforcement(), "trials", crosses, outcome=world.ProbeOutcome.DROPPED, received=False)
 
     assert judge_database_ports(PLAN, facts(), world.enforcement()).outcome is Outcome.MET
     assert judge_database_ports(PLAN, facts(), dropped).outcome is Outcome.INCONCLUSIVE

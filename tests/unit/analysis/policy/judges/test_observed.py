@@ -116,7 +116,7 @@ def test_what_must_get_through_and_did_not_is_a_violation(name):
 
 @pytest.mark.parametrize("name", OPENED)
 @pytest.mark.parametrize(
-    "weakness", [{"control": None}, {"control": False}, {"outcome": ProbeOutcome.INCONCLUSIVE, "heard": None}]
+    "weakness", [{"control": None}, {"control": False}, {"outcome": ProbeOutcome.INCONCLUSIVE, "received": None}]
 )
 def test_a_silence_without_its_control_proves_nothing(name, weakness):
     judge, flow = OPENED[name]
@@ -132,25 +132,27 @@ def test_a_pod_whose_listeners_are_dead_proves_nothing(judge):
 
 @pytest.mark.parametrize("judge", KEEPING_OUT)
 def test_a_listener_that_could_not_be_asked_proves_nothing(judge):
-    facts = change(enforcement(), "trials", lambda trial: trial.heard is False, heard=None)
+    facts = change(enforcement(), "trials", lambda trial: trial.received is False, received=None)
     assert judged(judge, facts).outcome is Outcome.INCONCLUSIVE
 
 
 def test_silence_over_udp_without_a_listener_proves_nothing():
     facts = enforcement()
     deaf = tuple(replace(each, listening=()) for each in PARTICIPANTS)
-    facts = change(facts, "trials", lambda trial: trial.heard is False, heard=None)
+    facts = change(facts, "trials", lambda trial: trial.received is False, received=None)
     assert judged(judge_other_ports, replace(facts, participants=deaf)).outcome is Outcome.INCONCLUSIVE
 
 
 def test_a_packet_that_was_heard_got_through_even_if_the_answer_did_not():
-    facts = change(enforcement(), "trials", between(stranger(EAST), role(EAST), SQL, None, Way.FRAGMENTED), heard=True)
+    facts = change(
+        enforcement(), "trials", between(stranger(EAST), role(EAST), SQL, None, Way.FRAGMENTED), received=True
+    )
     assert judged(judge_strangers, facts).outcome is Outcome.VIOLATED
 
 
 def test_who_gets_in_by_a_node_port_is_let_in():
     facts = enforcement()
-    by_node = FlowTrial(stranger(EAST), role(EAST), "TCP", SQL, ProbeOutcome.OPEN, Way.NODE_PORT, heard=True)
+    by_node = FlowTrial(stranger(EAST), role(EAST), "TCP", SQL, ProbeOutcome.OPEN, Way.NODE_PORT, received=True)
     verdict = judged(judge_strangers, replace(facts, trials=(*facts.trials, by_node)))
     assert verdict.outcome is Outcome.VIOLATED
     assert f"TCP {SQL} (node-port)" in verdict.observed
@@ -158,7 +160,7 @@ def test_who_gets_in_by_a_node_port_is_let_in():
 
 @pytest.mark.parametrize(
     ("part", "told"),
-    [("shut-node-ports", "from pods of east they lead to no pod"), ("no-disguises", "it takes probes.capture")],
+    [("closed-node-ports", "from pods of east they lead to no pod"), ("spoofing-disabled", "it takes probes.capture")],
 )
 def test_ways_that_are_not_there_or_not_wanted_are_told_and_leave_the_verdict_as_it_is(part, told):
     verdict = judged(judge_strangers, replace(enforcement(), gaps=(Gap(WEST, "some way", told, (part,)),)))
@@ -166,7 +168,7 @@ def test_ways_that_are_not_there_or_not_wanted_are_told_and_leave_the_verdict_as
     assert any(told in warning for warning in verdict.warnings)
 
 
-@pytest.mark.parametrize("part", ["node-ports", "disguises"])
+@pytest.mark.parametrize("part", ["node-ports", "spoofing"])
 def test_ways_that_may_be_there_and_could_not_be_tried_leave_it_open(part):
     facts = replace(enforcement(), gaps=(Gap(WEST, "some way", "403 Forbidden", (part,)),))
     outcomes = [judged(judge, facts).outcome for judge in KEEPING_OUT]
@@ -175,7 +177,7 @@ def test_ways_that_may_be_there_and_could_not_be_tried_leave_it_open(part):
 
 
 def test_node_ports_that_nobody_thought_of_leave_it_open():
-    verdict = judged(judge_strangers, without(enforcement(), "trials", lambda trial: trial.way is Way.NODE_PORT))
+    verdict = judged(judge_strangers, without(enforcement(), "trials", lambda trial: trial.mode is Way.NODE_PORT))
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "nobody tried any" in verdict.observed
 
@@ -200,7 +202,7 @@ def cut_off(here, there):
         "trials",
         lambda trial: (regions[trial.source], regions[trial.target]) == (here, there),
         outcome=ProbeOutcome.DROPPED,
-        heard=False,
+        received=False,
         control=False,
     )
 
@@ -265,7 +267,7 @@ def test_a_node_reaches_its_own_pods_whatever_the_intent():
     own = find(EAST, Party.NODE)
     there = replace(PARTICIPANTS[role(EAST)], node=PARTICIPANTS[own].name)
     participants = tuple(there if number == role(EAST) else each for number, each in enumerate(PARTICIPANTS))
-    trial = replace(enforcement().trials[0], source=own, target=role(EAST), way=Way.NODE)
+    trial = replace(enforcement().trials[0], source=own, target=role(EAST), mode=Way.NODE)
     facts = replace(enforcement(), participants=participants)
     assert judged(judge_strangers, replace(facts, trials=(*facts.trials, trial))).outcome is Outcome.MET
 
@@ -300,10 +302,10 @@ def test_established_connections_are_told_and_not_judged():
     assert any("went on" in warning for warning in verdict.warnings)
 
 
-@pytest.mark.parametrize("way", [Way.LABELLED_LATER, Way.AFTER_RESTART])
-def test_pods_that_change_are_asked_for_in_every_region(way):
+@pytest.mark.parametrize("mode", [Way.LABELLED_LATER, Way.AFTER_RESTART])
+def test_pods_that_change_are_asked_for_in_every_region(mode):
     facts = without(
-        enforcement(), "trials", lambda trial: trial.way is way and PARTICIPANTS[trial.target].region == MIDDLE
+        enforcement(), "trials", lambda trial: trial.mode is mode and PARTICIPANTS[trial.target].region == MIDDLE
     )
     verdict = judged(judge_new_connections, facts)
     assert verdict.outcome is Outcome.INCONCLUSIVE
@@ -316,7 +318,7 @@ def test_a_label_that_came_later_needs_the_time_before_it_as_its_control():
         "trials",
         lambda trial: trial.detail.startswith("before"),
         outcome=ProbeOutcome.DROPPED,
-        heard=False,
+        received=False,
     )
     assert judged(judge_new_connections, facts).outcome is Outcome.INCONCLUSIVE
 
@@ -327,8 +329,8 @@ def namespaced(kind, *namespaces):
     for region in REGIONS:
         spec = policy_spec(region)
         if kind == "NetworkPolicy":
-            for way, side in (("ingress", "source"), ("egress", "destination")):
-                spec[way] = [rule | {side: {"namespaceSelector": "all()", **rule[side]}} for rule in spec[way]]
+            for mode, side in (("ingress", "source"), ("egress", "destination")):
+                spec[mode] = [rule | {side: {"namespaceSelector": "all()", **rule[side]}} for rule in spec[mode]]
         else:
             anywhere = [{"key": "io.kubernetes.pod.namespace", "operator": "Exists"}]
             ports = [{"ports": [{"port": str(port), "protocol": "TCP"} for port in (SQL, CONSOLE)]}]
@@ -356,9 +358,9 @@ def nobody_stops_the_trial():
     facts = change(
         enforcement(),
         "trials",
-        lambda trial: PARTICIPANTS[trial.target].party is not Party.MEMBER and trial.way is not Way.SPOOFED,
+        lambda trial: PARTICIPANTS[trial.target].party is not Party.MEMBER and trial.mode is not Way.SPOOFED,
         outcome=ProbeOutcome.OPEN,
-        heard=True,
+        received=True,
     )
     return replace(facts, sweeps=tuple(replace(each, reached=(22, CONSOLE, SQL)) for each in facts.sweeps))
 

@@ -38,7 +38,7 @@ PARTS = {
     judge_matching: "objects",
     judge_labels: "endpoints",
     judge_admission: "admissions",
-    judge_remote_endpoints: "knowledge",
+    judge_remote_endpoints: "remotes",
     judge_present: "objects",
 }
 AZURE = azure_cilium("demo")
@@ -138,13 +138,13 @@ class TestAdmission:
 
 class TestRemoteEndpoints:
     def test_an_engine_that_knows_its_own_pods_only(self):
-        facts = without(policies(), "knowledge", lambda fact: (fact.region, fact.remote) == (EAST, WEST))
+        facts = without(policies(), "remotes", lambda fact: (fact.region, fact.remote) == (EAST, WEST))
         verdict = judge_remote_endpoints(PLAN, facts)
         assert verdict.outcome is Outcome.VIOLATED
         assert verdict.findings[0].subject == f"engine of {EAST}, pods of {WEST}"
 
     def test_a_federation_out_of_sync(self):
-        facts = change(policies(), "knowledge", in_east, in_sync=False, detail="401 Unauthorized")
+        facts = change(policies(), "remotes", in_east, in_sync=False, detail="401 Unauthorized")
         verdict = judge_remote_endpoints(PLAN, facts)
         assert verdict.outcome is Outcome.VIOLATED
         assert "401" in verdict.observed
@@ -154,7 +154,7 @@ class TestRemoteEndpoints:
         nets = tuple(IPv4Network(address(WEST, number)) for number in (50, 51, 71))
         facts = change(
             policies(),
-            "knowledge",
+            "remotes",
             lambda fact: (fact.region, fact.remote) == (EAST, WEST),
             source="network-set",
             in_sync=None,
@@ -165,20 +165,20 @@ class TestRemoteEndpoints:
         assert "cockroachdb-2" in verdict.observed
 
     def test_a_network_set_for_each_pod_is_as_good_as_one_for_all(self):
-        one = next(fact for fact in policies().knowledge if (fact.region, fact.remote) == (EAST, WEST))
+        one = next(fact for fact in policies().remotes if (fact.region, fact.remote) == (EAST, WEST))
         sets = tuple(
             replace(one, source="network-set", in_sync=None, networks=(IPv4Network(address(WEST, number)),))
             for number in (50, 51, 52)
         )
-        rest = tuple(fact for fact in policies().knowledge if fact != one)
-        assert outcome(judge_remote_endpoints, replace(policies(), knowledge=(*rest, *sets))) is Outcome.MET
-        assert outcome(judge_remote_endpoints, replace(policies(), knowledge=(*rest, *sets[1:]))) is Outcome.VIOLATED
+        rest = tuple(fact for fact in policies().remotes if fact != one)
+        assert outcome(judge_remote_endpoints, replace(policies(), remotes=(*rest, *sets))) is Outcome.MET
+        assert outcome(judge_remote_endpoints, replace(policies(), remotes=(*rest, *sets[1:]))) is Outcome.VIOLATED
 
     def test_an_address_of_a_network_set_that_is_anothers_now(self):
         nets = tuple(IPv4Network(address(WEST, number)) for number in (50, 51, 52, 71))
         facts = change(
             policies(),
-            "knowledge",
+            "remotes",
             lambda fact: (fact.region, fact.remote) == (EAST, WEST),
             source="network-set",
             in_sync=None,
@@ -189,13 +189,13 @@ class TestRemoteEndpoints:
         assert "web/other" in verdict.observed
 
     def test_agents_that_hold_no_pod_of_a_cluster_do_not_know_it(self):
-        facts = change(policies(), "knowledge", in_east, source="identity", node="node-1", networks=())
+        facts = change(policies(), "remotes", in_east, source="identity", node="node-1", networks=())
         verdict = judge_remote_endpoints(PLAN, facts)
         assert verdict.outcome is Outcome.VIOLATED
         assert "identity on node-1 lacks cockroachdb-0" in verdict.observed
 
     def test_an_engine_that_does_not_tell_leaves_it_open(self):
-        facts = change(policies(), "knowledge", in_east, in_sync=None, networks=())
+        facts = change(policies(), "remotes", in_east, in_sync=None, networks=())
         assert outcome(judge_remote_endpoints, facts) is Outcome.INCONCLUSIVE
 
 

@@ -391,7 +391,7 @@ def test_an_agent_is_asked_for_database_pods_and_not_for_all(cilium_mesh, make_c
         for number, (region, address) in enumerate([(EAST, "10.1.2.3"), (WEST, "10.2.0.9"), (WEST, "10.2.0.99")])
     ]
     cluster = make_cluster(EAST, {"/api/v1/pods": [cilium_pod()]}, told={"cilium-e1": answers})
-    (known,) = read_identities(cilium_mesh(cluster), pods).knowledge
+    (known,) = read_identities(cilium_mesh(cluster), pods).remotes
     assert (known.node, known.remote, known.networks) == ("e1", WEST, (IPv4Network("10.2.0.9/32"),))
     assert all(f" {pod.address}/32 " in asked[0] for pod in pods)
 

@@ -11,7 +11,7 @@ from probes.observers.policy.flows import Flow, Side, Tried, try_flows
 
 SIDES = [Side(Participant("east", Party.STRANGER, f"pod-{n}", IPv4Address(f"10.1.0.{n}"))) for n in (1, 2)]
 FORBIDDEN = Flow(0, 1, "tcp", 5432)
-DENIED = FlowTrial(0, 1, "TCP", 5432, ProbeOutcome.DROPPED, Way.DIRECT, heard=False, control=True)
+DENIED = FlowTrial(0, 1, "TCP", 5432, ProbeOutcome.DROPPED, Way.DIRECT, received=False, control=True)
 
 
 @pytest.fixture
@@ -27,12 +27,12 @@ def counted(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("outcome", "heard"),
+    ("outcome", "received"),
     [(ProbeOutcome.OPEN, True), (ProbeOutcome.DROPPED, True), (ProbeOutcome.REFUSED, None)],
     ids=["answered", "heard by the listener", "refused by the target itself"],
 )
-def test_a_forbidden_flow_that_got_through_stands_though_its_control_failed(counted, outcome, heard):
-    leak = replace(DENIED, outcome=outcome, heard=heard, control=False)
+def test_a_forbidden_flow_that_got_through_stands_though_its_control_failed(counted, outcome, received):
+    leak = replace(DENIED, outcome=outcome, received=received, control=False)
     assert counted(FORBIDDEN, leak, DENIED) == leak
 
 
@@ -41,6 +41,6 @@ def test_a_silence_whose_control_failed_is_tried_again_and_says_so(counted):
 
 
 def test_a_flow_that_must_pass_is_tried_again_when_only_its_answer_was_lost(counted):
-    unanswered = replace(DENIED, heard=True)
+    unanswered = replace(DENIED, received=True)
     answered = replace(unanswered, outcome=ProbeOutcome.OPEN)
     assert counted(replace(FORBIDDEN, must_pass=True), unanswered, answered).outcome is ProbeOutcome.OPEN

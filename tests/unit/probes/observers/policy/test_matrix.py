@@ -119,11 +119,13 @@ def test_members_are_only_knocked_at_where_somebody_may(scene):
 def test_a_pods_own_node_is_not_tried(scene):
     for flow in scene.flows():
         here, there = scene.sides[flow.source].participant, scene.sides[flow.target].participant
-        assert flow.way is not Way.NODE or (here.region, here.node) != (there.region, there.node)
+        assert flow.mode is not Way.NODE or (here.region, here.node) != (there.region, there.node)
 
 
 def test_fragments_go_both_ways_between_strangers_and_the_database(scene):
-    tried = {(ends(scene, flow)[0][0], ends(scene, flow)[1][0]) for flow in scene.flows() if flow.way is Way.FRAGMENTED}
+    tried = {
+        (ends(scene, flow)[0][0], ends(scene, flow)[1][0]) for flow in scene.flows() if flow.mode is Way.FRAGMENTED
+    }
     assert tried == {(Party.STRANGER, Party.ROLE), (Party.ROLE, Party.STRANGER)}
 
 

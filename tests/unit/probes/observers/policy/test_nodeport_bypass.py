@@ -82,7 +82,7 @@ def test_without_node_ports_nothing_is_tried(scene):
 @pytest.mark.parametrize(
     ("outcome", "unwell", "part"),
     [
-        (ProbeOutcome.DROPPED, False, "shut-node-ports"),
+        (ProbeOutcome.DROPPED, False, "closed-node-ports"),
         (ProbeOutcome.DROPPED, True, "node-ports"),
         (ProbeOutcome.INCONCLUSIVE, False, "node-ports"),
     ],

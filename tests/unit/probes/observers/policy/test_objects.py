@@ -240,8 +240,8 @@ def placed(make_mesh, make_cluster):
     )
     mesh.sweep_width = "none"
     yield mesh, ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", tuple(pods))
-    names = [f"{made['metadata']['name']}-doors" for cluster in clusters for _, made in cluster.created]
-    names += [name for probe in pods for name in (probe.listener_name, f"{probe.name}-doors")]
+    names = [f"{made['metadata']['name']}-policy" for cluster in clusters for _, made in cluster.created]
+    names += [name for probe in pods for name in (probe.listener_name, f"{probe.name}-policy")]
     clusters[0].local.run(*({"op": "stop", "name": name} for name in names))
 
 
@@ -255,15 +255,15 @@ def test_flows_are_tried_and_heard_between_pods_of_every_role_which_are_removed_
     seen = observe_enforcement(mesh, probe_set)
     parties = {(one.party, one.role) for one in seen.participants}
     assert {(Party.ROLE, "database"), (Party.ROLE, "client"), (Party.STRANGER, ""), (Party.DNS, "")} <= parties
-    direct = [trial for trial in seen.trials if trial.way is Way.DIRECT and trial.protocol in ("TCP", "UDP")]
+    direct = [trial for trial in seen.trials if trial.mode is Way.DIRECT and trial.protocol in ("TCP", "UDP")]
     to_doors = [trial for trial in direct if seen.participants[trial.target].listening]
     assert {trial.outcome for trial in to_doors} == {ProbeOutcome.OPEN}
-    assert {trial.heard for trial in to_doors} == {True}
+    assert {trial.received for trial in to_doors} == {True}
     assert {trial.control for trial in to_doors} == {True, None}
-    ways = {trial.way for trial in seen.trials}
+    ways = {trial.mode for trial in seen.trials}
     assert {Way.LABELLED_LATER, Way.AFTER_RESTART, Way.ESTABLISHED, Way.FRAGMENTED} <= ways
-    changed = {(seen.participants[trial.target].region, trial.way) for trial in seen.trials}
-    assert {(region, way) for region in mesh.regions for way in (Way.LABELLED_LATER, Way.AFTER_RESTART)} <= changed
+    changed = {(seen.participants[trial.target].region, trial.mode) for trial in seen.trials}
+    assert {(region, mode) for region in mesh.regions for mode in (Way.LABELLED_LATER, Way.AFTER_RESTART)} <= changed
     assert all(one.healthy for one in seen.participants)
     cluster = mesh.cluster("us-east-1")
     worn = [made["metadata"]["labels"] for _, made in cluster.created]
@@ -294,10 +294,10 @@ def test_with_it_a_stranger_of_each_region_sends_as_a_database_pod(placed):
     mesh, probe_set = placed
     mesh.fleet = replace(mesh.fleet, capabilities=mesh.fleet.capabilities | {Capability.PACKET_CAPTURE})
     seen = observe_enforcement(mesh, probe_set)
-    posed = [trial for trial in seen.trials if trial.way is Way.SPOOFED]
+    posed = [trial for trial in seen.trials if trial.mode is Way.SPOOFED]
     assert [seen.participants[trial.source].party for trial in posed] == [Party.STRANGER] * 2
     # Loopback drops nothing.
-    assert {(trial.outcome, trial.heard, trial.control) for trial in posed} == {(ProbeOutcome.OPEN, True, True)}
+    assert {(trial.outcome, trial.received, trial.control) for trial in posed} == {(ProbeOutcome.OPEN, True, True)}
     assert judge_strangers(mesh.fleet.plan, Policies((), ()), seen).outcome is Outcome.VIOLATED
     added = [container["securityContext"]["capabilities"].get("add") for container in containers(mesh)]
     assert added.count(["NET_RAW"]) == 2
