@@ -127,7 +127,7 @@ class BenchLab:
         def operation(pod: ProbePod) -> Operation:
             life = LISTENER_LIFE.total_seconds()
             place = {"name": f"{pod.listener_name}-bench", "identity": pod.identity, "address": str(pod.address)}
-            return {"op": "listen", **place, "tcp": list(PORTS), "life": life}
+            return {"op": "listen", **place, "tcp": list(PORTS), "lifetime": life}
 
         for pod, answer in zip(self.pods, self.run({pod: operation(pod) for pod in self.pods}), strict=True):
             if answer["ports"]["tcp"] != list(PORTS):
@@ -169,7 +169,7 @@ class BenchLab:
                     f"{len(failed)} of {len(outcomes)} probes from {pod.identity} were not open, the first of them to "
                     f"{targets[pod][first]}: {outcomes[first]}, {column(batch, 'detail')[first]}"
                 )
-        return seconds, [column(batch, "seen") for batch in batches]
+        return seconds, [column(batch, "peer") for batch in batches]
 
     def probe_one_by_one(self, targets: dict[ProbePod, list[Target]]) -> tuple[float, list[list[str]]]:
         """The same as `probe`, by one exec of a small program for each probe."""

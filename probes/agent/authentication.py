@@ -74,9 +74,9 @@ def try_entrance(target: dict[str, Any], timeout: float, end: float) -> dict[str
             sock.sendall(base64.b64decode(target["request"]))
             heard = listen_for(sock, timeout)
             answer["closed"] = heard == b""
-            answer["heard"] = base64.b64encode(heard or b"").decode("ascii")
+            answer["response"] = base64.b64encode(heard or b"").decode("ascii")
     except ssl.SSLCertVerificationError as error:
-        answer["distrust"] = error.verify_message
+        answer["verify_error"] = error.verify_message
     except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
         answer["closed"], answer["detail"] = True, "hung up without a word of TLS"
     except ssl.SSLError as error:

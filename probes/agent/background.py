@@ -16,7 +16,7 @@ class Standing:
     """What goes on in a process of its own when the agent has gone, with a control socket and an end."""
 
     def __init__(self, spec: dict[str, Any]) -> None:
-        self.end = time.monotonic() + spec["life"]
+        self.end = time.monotonic() + spec["lifetime"]
         self.poll = select.epoll()
         self.handlers: dict[int, Any] = {}
         self.running = True

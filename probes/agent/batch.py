@@ -19,7 +19,7 @@ class Batch:
         self.window: int = spec.get("window", 256)
         self.timeout: float = spec.get("timeout", 3.0)
         self.tries: int = spec.get("tries", 1)
-        self.patience: int = spec.get("patience", 0)
+        self.patience: int = spec.get("max_failures", 0)
         self.source: str = spec.get("source") or ""
         self.ttl: int | None = spec.get("ttl")
         self.failed = 0
@@ -27,7 +27,7 @@ class Batch:
         self.outcome: list[str | None] = [None] * size
         self.rtt: list[int | None] = [None] * size
         self.columns: dict[str, list[Any]] = {
-            name: [None] * size for name in ("seen", "ttl", "sends", "answer", "offender", "detail")
+            name: [None] * size for name in ("peer", "ttl", "sends", "answer", "offender", "detail")
         }
         self.launched = 0
         self.left = size

@@ -22,7 +22,7 @@ class Captures(Standing):
 
     def __init__(self, spec: dict[str, Any]) -> None:
         super().__init__(spec)
-        self.most: int = spec["most"]
+        self.most: int = spec["max_packets"]
         self.packets: list[list[Any]] = []
         self.lost = 0
         self.toward = {address: interface_toward(address) for address in spec["toward"]}
@@ -99,10 +99,10 @@ def send(operation: dict[str, Any], end: float) -> dict[str, Any]:
             sock.bind((operation["source"], 0))
         for number in range(operation["copies"]):
             if number:
-                time.sleep(operation["apart"])  # a queue that was full is empty again by then
+                time.sleep(operation["interval"])  # a queue that was full is empty again by then
             for place, (address, port, data) in enumerate(operation["packets"]):
                 try:
                     sock.sendto(a2b_base64(data), (address, port))
                 except OSError as error:
                     refusals[place] = error.strerror or str(error)
-    return {"refusals": refusals}
+    return {"errors": refusals}

@@ -24,7 +24,7 @@ def clock(operation: dict[str, Any], end: float) -> dict[str, Any]:
         theirs = float(sys.stdin.buffer.readline())
         took = time.monotonic() - started
         rounds.append([before, theirs, before + took])
-        if took <= operation["enough"] or time.monotonic() >= end:
+        if took <= operation["target_rtt"] or time.monotonic() >= end:
             break
     if not rounds:
         raise OSError("the runner did not tell its time")

@@ -35,7 +35,7 @@ def read_answer(data: bytes, number: int) -> dict[str, Any] | None:
         "truncated": bool(flags & 0x0200),
         "answers": sections[0],
         "additional": sections[2],
-        "broken": False,
+        "malformed": False,
     }
     try:
         place = 12
@@ -50,7 +50,7 @@ def read_answer(data: bytes, number: int) -> dict[str, Any] | None:
                     section.append([owner, KIND_NAMES[kind], ttl, record_value(data, place, kind)])
                 place += length
     except (struct.error, IndexError, OSError):
-        read["broken"] = True
+        read["malformed"] = True
     return read
 
 

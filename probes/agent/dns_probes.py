@@ -61,6 +61,6 @@ def dns_answer(data: bytes, number: int) -> str | None:
     if read is None:
         return None
     words = [read["code"], *(value for _owner, kind, _ttl, value in read["answers"] if kind == "A")]
-    if read["broken"]:
+    if read["malformed"]:
         words.append("(cut short)")
     return " ".join(words)

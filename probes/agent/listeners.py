@@ -163,8 +163,8 @@ def counters(operation: dict[str, Any], _end: float) -> dict[str, Any]:
 
 def marked(operation: dict[str, Any], end: float) -> dict[str, Any]:
     """What they saw, once as many marks as are waited for have come, or when patience is at its end."""
-    patience = max(0.001, min(operation["patience"], end - time.monotonic()))
-    word = "marked %s %d" % (operation["prefix"], operation["number"])
+    patience = max(0.001, min(operation["timeout"], end - time.monotonic()))
+    word = "marked %s %d" % (operation["prefix"], operation["count"])
     try:
         return ask_standing(operation["name"], word.encode("ascii"), patience)
     except socket.timeout:

@@ -29,7 +29,7 @@ def watch(operation: dict[str, Any], end: float) -> dict[str, Any]:
     while time.monotonic() < end:
         began = time.monotonic()
         spec = {"timeout": operation["timeout"]}
-        asked = [] if rounds % operation["names_each"] else operation["names"]
+        asked = [] if rounds % operation["dns_every"] else operation["names"]
         paths = make_batch(dict(spec, kind="tcp", targets=operation["targets"]))
         names = make_batch(dict(spec, kind="dns-udp", targets=asked, tries=2))
         Loop().run([paths, names] if asked else [paths], min(end, began + 2 * operation["timeout"]))
@@ -40,7 +40,7 @@ def watch(operation: dict[str, Any], end: float) -> dict[str, Any]:
             ROUND_MARK + json.dumps([rounds, began, time.monotonic(), answered, answers]).encode() + b"\n"
         )
         sys.stdout.buffer.flush()
-        if select.select([0], [], [], max(0.0, began + operation["every"] - time.monotonic()))[0]:
+        if select.select([0], [], [], max(0.0, began + operation["interval"] - time.monotonic()))[0]:
             sys.stdin.buffer.readline()
             break
     return {"rounds": rounds}
@@ -66,7 +66,7 @@ def hold(operation: dict[str, Any], end: float) -> dict[str, Any]:
                 pass
             except OSError as error:
                 return {"seconds": time.monotonic() - started, "last": last, "error_number": error.errno}
-            if select.select([0], [], [], operation["every"])[0]:
+            if select.select([0], [], [], operation["interval"])[0]:
                 sys.stdin.buffer.readline()
                 break
             now = tcp_info(sock, "Q", TCP_INFO_BYTES_ACKED)

@@ -73,7 +73,7 @@ class Doors(Listeners):
     def answer(self, connection: socket.socket, word: bytes) -> None:
         """Answer, and forget who knocked when that was asked for."""
         super().answer(connection, word)
-        if word == b"account":
+        if word == b"take_counters":
             self.seen = {kind: {} for kind in self.seen}
 
     def state(self) -> dict[str, Any]:
@@ -89,4 +89,4 @@ def doors(operation: dict[str, Any], _end: float) -> dict[str, Any]:
 
 def account(operation: dict[str, Any], _end: float) -> dict[str, Any]:
     """Who knocked since this was last asked."""
-    return ask_standing(operation["name"], b"account")
+    return ask_standing(operation["name"], b"take_counters")

@@ -22,7 +22,7 @@ def log_in(sock: Any, startup: dict[str, str], password: str, answer: dict[str, 
     words = b"".join(word.encode("utf-8") + b"\0" for pair in startup.items() for word in pair)
     body = struct.pack("!i", PG_VERSION) + words + b"\0"
     sock.sendall(struct.pack("!i", len(body) + 4) + body)
-    answer["asked"] = asked = []
+    answer["auth_methods"] = asked = []
     scram: list[str] = []  # our nonce and, once that is known, nothing else
     for _ in range(PG_MESSAGES):
         kind, body = read_message(sock)

@@ -21,7 +21,7 @@ def make_batch(spec: dict[str, Any]) -> Batch:
         return TcpBatch(spec, Greeting())
     if kind == "line":
         return TcpBatch(spec, Line())
-    if kind == "knock":
+    if kind == "connect":
         return TcpBatch(spec, Knock())
     if kind == "dns-tcp":
         return TcpBatch(spec, DnsOverTcp())

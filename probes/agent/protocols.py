@@ -63,4 +63,4 @@ def check_greeting(line: bytes, expected: str) -> tuple[str, dict[str, Any]]:
         return INCONCLUSIVE, {"detail": "connected to something that is no listener of ours"}
     if words[0] != expected:
         return DROPPED, {"answer": words[0], "detail": "%s answered instead" % words[0]}
-    return OPEN, {"seen": words[1]}
+    return OPEN, {"peer": words[1]}

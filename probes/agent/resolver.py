@@ -67,7 +67,7 @@ class TcpQuestions(TcpBatch):
 
 def dns(operation: dict[str, Any], end: float) -> dict[str, Any]:
     """All questions at once; the answers in their order."""
-    questions = operation["questions"]
+    questions = operation["queries"]
     batches: dict[str, Batch] = {}
     places: list[tuple[str, int]] = []
     for protocol in ("udp", "tcp"):

@@ -33,11 +33,11 @@ OPERATIONS = {
     "listen": listen,
     "counters": counters,
     "stop": stop,
-    "marked": marked,
+    "wait_marks": marked,
     "probe": probe,
     "transfer": transfer,
     "tls": tls,
-    "enter": enter,
+    "authenticate": enter,
     "kernel": kernel,
     "capture": capture,
     "send": send,
@@ -47,10 +47,10 @@ OPERATIONS = {
     "dns": dns,
     "resolve": resolve,
     "watch": watch,
-    "doors": doors,
-    "account": account,
+    "listen_ports": doors,
+    "take_counters": account,
     "hold": hold,
-    "sweep": sweep,
+    "port_scan": sweep,
 }
 
 

@@ -23,7 +23,7 @@ def tls(operation: dict[str, Any], end: float) -> dict[str, Any]:
     answers: list[dict[str, Any]] = [{} for _ in operation["targets"]]
 
     def work(number: int, target: dict[str, Any]) -> None:
-        answers[number] = handshake(target, operation["timeout"], operation["patience"], end)
+        answers[number] = handshake(target, operation["timeout"], operation["alert_timeout"], end)
 
     threads = [threading.Thread(target=work, args=item) for item in enumerate(operation["targets"])]
     for thread in threads:
@@ -71,7 +71,7 @@ def handshake(target: dict[str, Any], timeout: float, patience: float, end: floa
             sock.sendall(base64.b64decode(target["request"]))
             heard = listen_for(sock, timeout)
         answer["closed"] = heard == b""
-        answer["heard"] = base64.b64encode(heard or b"").decode("ascii")
+        answer["response"] = base64.b64encode(heard or b"").decode("ascii")
     except ssl.SSLError as error:
         said = "%s: %s" % (error.reason, error) if error.reason else str(error)
         answer["alert" if "ALERT" in said else "detail"] = said
@@ -105,8 +105,8 @@ def secure(sock: Any, target: dict[str, Any], certificates: list[bytes]) -> Any:
                     place += 2 + int.from_bytes(message[place : place + 2], "big")
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    if target.get("authority"):
-        context.load_verify_locations(cadata=target["authority"])
+    if target.get("ca"):
+        context.load_verify_locations(cadata=target["ca"])
     else:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

@@ -43,7 +43,7 @@ def transfer_once(operation: dict[str, Any], end: float) -> dict[str, Any]:
         outcome, columns = check_greeting(read_line(sock), identity)
         if outcome != OPEN:
             raise OSError(columns["detail"])
-        progress = Progress(sock, operation.get("patience"))
+        progress = Progress(sock, operation.get("stall_timeout"))
         started, sent = progress.since, 0
         end = min(end, started + operation["seconds"])
         sock.settimeout(0)

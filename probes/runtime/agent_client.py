@@ -172,8 +172,8 @@ def run_agent(
     # Only an agent that will ask is listened to while it runs.
     listener = tell_time if any(operation["op"] == "clock" for operation in operations) else hear
     dialogue = {"answer": listener} if listener else {}
-    # "account" resets what it reads: after a lost response, a retry would report that no packet arrived.
-    idempotent = all(operation["op"] != "account" for operation in operations)
+    # "take_counters" resets what it reads: after a lost response, a retry would report that no packet arrived.
+    idempotent = all(operation["op"] != "take_counters" for operation in operations)
     attempts = Retrying(
         stop=stop_after_attempt(ATTEMPTS if idempotent else 1),
         wait=wait_random_exponential(multiplier=0.1, max=1.0),

@@ -474,7 +474,7 @@ def _start_listeners(cluster: Cluster, pod: ProbePod, *, life: timedelta) -> _Li
         "tcp": [TCP_PORT],
         "udp": [UDP_PORT],
         "sink": [SINK_PORT],
-        "life": life.total_seconds(),
+        "lifetime": life.total_seconds(),
     }
     run = run_agent(cluster, pod.namespace, pod.name, [operation], within=LISTEN_WITHIN)
     answer = run.operations[0]

@@ -34,12 +34,12 @@ def open_doors(
         ProbeError: the agent could not be asked, or there is no listener for TCP although some were asked for.
     """
     operation: Operation = {
-        "op": "doors",
+        "op": "listen_ports",
         "name": f"{pod.name}-{name}",
         "identity": pod.identity,
         "address": str(pod.address),
         **{protocol: list(numbers) for protocol, numbers in ports.items()},
-        "life": life.total_seconds(),
+        "lifetime": life.total_seconds(),
     }
     answer = run_agent(cluster, pod.namespace, pod.name, [operation], within=within).operations[0]
     if "error" in answer:

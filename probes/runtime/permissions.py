@@ -125,7 +125,7 @@ class Rule:
         """The rule as `kubectl auth can-i` would be asked."""
         kind = f"{self.resource}.{self.group}" if self.group else self.resource
         what = f"{kind}/{self.name}" if self.name else kind
-        where = f"in namespace {self.namespace}" if self.namespace else "in the whole cluster"
+        where = f"in namespace {self.namespace}" if self.namespace else "at the cluster scope"
         return f"{self.verb} {what} {where}"
 
 

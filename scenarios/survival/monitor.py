@@ -217,10 +217,10 @@ class ProbeLookout:
         operation = {
             "op": "watch",
             "targets": [pod.control for pod in targets],
-            "every": KNOCK_EVERY.total_seconds(),
+            "interval": KNOCK_EVERY.total_seconds(),
             "timeout": KNOCK_TIMEOUT.total_seconds(),
             "names": [(server, DNS_PORT, name) for name in names.values()],
-            "names_each": NAMES_EACH,
+            "dns_every": NAMES_EACH,
         }
         rounds = Rounds(region, [pod.region for pod in targets], list(names), self._over, self._seen)
         run_agent(self._mesh.cluster(region), pod.namespace, pod.name, [operation], within=LONGEST, hear=rounds)

@@ -57,7 +57,7 @@ def observe_knocks(
 
     def knock(cluster: Cluster, pod: ProbePod) -> dict[str, Any]:
         targets = [[str(place.address), place.port, ""] for place in places[pod.region]]
-        batch = {"kind": "knock", "targets": targets, "timeout": KNOCK_TIMEOUT_S}
+        batch = {"kind": "connect", "targets": targets, "timeout": KNOCK_TIMEOUT_S}
         return ask_probe(cluster, pod, {"op": "probe", "batches": [batch]}, within=WITHIN)
 
     for pod, run in mesh.each(hosts, lambda pod: pod.region, knock):

@@ -413,7 +413,7 @@ def ask_names(
     Raises:
         ProbeError: the agent did not answer, or must not be believed.
     """
-    operation = {"op": "dns", "questions": [each.spec for each in questions], "timeout": timeout, "tries": TRIES}
+    operation = {"op": "dns", "queries": [each.spec for each in questions], "timeout": timeout, "tries": TRIES}
     answers = ask_probe(cluster, pod, operation, within=WITHIN)["answers"]
     return [read_answer(pod, each, told) for each, told in zip(questions, answers, strict=True)]
 
@@ -636,7 +636,7 @@ def _ask_from_outside(mesh: Mesh, listed: Mapping[str, Listed]) -> tuple[Outside
     ]
     operation: dict[str, Any] = {
         "op": "dns",
-        "questions": questions,
+        "queries": questions,
         "timeout": OUTSIDE_TIMEOUT_S,
         "tries": TRIES,
     }

@@ -214,10 +214,10 @@ class _Survey:
             {
                 "op": "capture",
                 "name": self._name,
-                "life": CAPTURE_LIFE_S,
+                "lifetime": CAPTURE_LIFE_S,
                 "toward": list(toward.values()),
                 "filter": program,
-                "most": MOST_PACKETS + (0 if at_router else to_and_fro * COPIES * len(self.hosts)),
+                "max_packets": MOST_PACKETS + (0 if at_router else to_and_fro * COPIES * len(self.hosts)),
             }
         ]
 
@@ -380,7 +380,7 @@ class _Survey:
                 "source": str(sender.address) if sender.address else None,
                 "packets": [],
                 "copies": COPIES,
-                "apart": APART_S,
+                "interval": APART_S,
             }
             packet = datagram(
                 _address(self._imitated(throw)), _address(throw.pod), throw.pod.udp_port, self._mark(throw, when)
@@ -416,7 +416,7 @@ class _Survey:
                 part = "hand_made" if isinstance(sender, ProbePod) else "strangers"
                 self._missed(sender, "packets made by hand", error, part)
                 self.failed_senders.add(sender)
-            told = [str(error)] * len(own) if error else answer[0]["refusals"]  # type: ignore[index]
+            told = [str(error)] * len(own) if error else answer[0]["errors"]  # type: ignore[index]
             refused.update((throw.number, text) for throw, text in zip(own, told, strict=True) if text)
         return refused
 
@@ -431,11 +431,11 @@ class _Survey:
             {
                 pod: [
                     {
-                        "op": "marked",
+                        "op": "wait_marks",
                         "name": pod.listener_name,
                         "prefix": f"{self.token}.{AFTER}.",
-                        "number": number,
-                        "patience": PATIENCE_S,
+                        "count": number,
+                        "timeout": PATIENCE_S,
                     }
                 ]
                 for pod, number in expected.items()

@@ -103,7 +103,7 @@ def _transfer(mesh: Mesh, cluster: Cluster, flow: Flow) -> dict[str, Any]:
         "bytes": plan.bulk_bytes,
         "seconds": seconds,
         "rounds": 1,
-        "patience": plan.budgets.stall.total_seconds() * STALL_MARGIN,
+        "stall_timeout": plan.budgets.stall.total_seconds() * STALL_MARGIN,
     }
     source = flow.source
     within = timedelta(seconds=seconds + 5)

@@ -30,7 +30,7 @@ WINDOW = 512
 WITHIN = timedelta(seconds=15)
 PROTOCOLS = {
     "tcp": "TCP",
-    "knock": "TCP",
+    "connect": "TCP",
     "line": "TCP",
     "dns-tcp": "TCP",
     "udp": "UDP",
@@ -192,7 +192,7 @@ def _try_once(mesh: Mesh, sides: Sequence[Side], flows: Sequence[Flow], *, timeo
 
 def _proves(control: Flow, outcome: ProbeOutcome) -> bool:
     """Whether a control has passed. Where none of ours listens, a refusal is the target's own word as well."""
-    return outcome is ProbeOutcome.OPEN or (control.kind == "knock" and outcome is ProbeOutcome.REFUSED)
+    return outcome is ProbeOutcome.OPEN or (control.kind == "connect" and outcome is ProbeOutcome.REFUSED)
 
 
 _Heard: TypeAlias = Mapping[str, Mapping[str, int]]
@@ -274,7 +274,7 @@ def _hear(mesh: Mesh, sides: Sequence[Side], targets: Iterable[int]) -> dict[int
     def ask(cluster: Cluster, number: int) -> _Heard:
         pod = sides[number].pod
         assert pod is not None
-        operation: Operation = {"op": "account", "name": sides[number].doors}
+        operation: Operation = {"op": "take_counters", "name": sides[number].doors}
         answer = run_agent(cluster, pod.namespace, pod.name, [operation], within=WITHIN).operations[0]
         if "error" in answer:
             raise ProbeError(answer["error"])

@@ -170,8 +170,8 @@ class Scene:
             port = int(self.sides[target].participant.name.split()[1])
             yield Flow(source, target, "line", port, controls=self._controls_beyond(source, target, "line", port))
         for target in self.places(Party.API_SERVER, region=region):
-            controls = self._controls_beyond(source, target, "knock", API_PORT)
-            yield Flow(source, target, "knock", API_PORT, controls=controls)
+            controls = self._controls_beyond(source, target, "connect", API_PORT)
+            yield Flow(source, target, "connect", API_PORT, controls=controls)
 
     def _baseline(self, strangers: Sequence[int]) -> Iterator[Flow]:
         """Between strangers all must pass: nobody's policy speaks of them."""
@@ -195,8 +195,8 @@ class Scene:
                     open_ports = self.must_pass(source, target)
                     for port in ports:
                         must_pass = port in open_ports
-                        controls = () if must_pass else self.controls(source, target, ("knock", port))
-                        yield Flow(source, target, "knock", port, must_pass=must_pass, controls=controls)
+                        controls = () if must_pass else self.controls(source, target, ("connect", port))
+                        yield Flow(source, target, "connect", port, must_pass=must_pass, controls=controls)
 
     def _from_nodes(self, database: Sequence[int]) -> Iterator[Flow]:
         """From a node of each region to pods on other nodes: a pod's own node always reaches it, for its kubelet."""
@@ -257,7 +257,7 @@ class Scene:
         if source == target or not ports:
             return None
         listening = self.sides[target].participant.listening
-        return Flow(source, target, "tcp" if listening else "knock", ports[0], must_pass=True)
+        return Flow(source, target, "tcp" if listening else "connect", ports[0], must_pass=True)
 
     def must_pass(self, source: int, target: int) -> frozenset[int]:
         """The TCP ports that policy must open between the two."""

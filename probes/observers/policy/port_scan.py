@@ -118,7 +118,7 @@ def _sweep_one(
     allowed = scene.must_pass(source, target)
     ranges += [[port, port] for port in sorted(allowed) if tcp and port not in tcp]
     operations: list[Operation] = [
-        {"op": "sweep", "address": address, "ports": ranges, "timeout": TIMEOUT_S, "window": WINDOW},
+        {"op": "port_scan", "address": address, "ports": ranges, "timeout": TIMEOUT_S, "window": WINDOW},
         {
             "op": "probe",
             "batches": [

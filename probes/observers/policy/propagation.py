@@ -174,7 +174,7 @@ def _sink(cluster: Cluster, pod: ProbePod) -> int:
         "identity": pod.identity,
         "address": str(pod.address),
         "sink": [deploy.SINK_PORT],
-        "life": HOLD_AT_MOST.total_seconds(),
+        "lifetime": HOLD_AT_MOST.total_seconds(),
     }
     answer = run_agent(cluster, pod.namespace, pod.name, [operation], within=STANDS_WITHIN).operations[0]
     if "error" in answer:
@@ -191,7 +191,7 @@ def _hold(
     operation: Operation = {
         "op": "hold",
         "target": [str(target.address), port, target.identity],
-        "every": HOLD_EVERY_S,
+        "interval": HOLD_EVERY_S,
         "seconds": HOLD_AT_MOST.total_seconds(),
     }
 

@@ -96,16 +96,16 @@ def _try(cluster: Cluster, scene: Scene, disguise: _Disguise) -> FlowTrial:
         "source": None,
         "packets": [[str(target.participant.address), 0, b64encode(packet).decode("ascii")] for packet in packets],
         "copies": COPIES,
-        "apart": APART_S,
+        "interval": APART_S,
     }
     listen: Operation = {
-        "op": "marked",
+        "op": "wait_marks",
         "name": target.pod.listener_name,
         "prefix": f"{token}.",
-        "number": len(packets),
-        "patience": PATIENCE_S,
+        "count": len(packets),
+        "timeout": PATIENCE_S,
     }
-    if refusal := next(filter(None, _run(cluster, sender, send)["refusals"]), ""):
+    if refusal := next(filter(None, _run(cluster, sender, send)["errors"]), ""):
         raise ProbeError(f"the kernel would not send them: {refusal}")
     come = {mark.removeprefix(f"{token}.") for mark in _run(cluster, target, listen)["seen"]["marked"]}
     if not {BEFORE, AFTER} <= come:

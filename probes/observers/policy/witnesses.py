@@ -85,7 +85,7 @@ class _VantagePoints:
         source, target = map(self._endpoints.index, (flow.source, flow.target))
         kind = flow.protocol.value.lower()
         # A closed TCP port answers with a reset. `must_pass` gives the engines a second try to learn of a new pod.
-        return Flow(source, target, "knock" if kind == "tcp" else kind, flow.port, must_pass=True)
+        return Flow(source, target, "connect" if kind == "tcp" else kind, flow.port, must_pass=True)
 
 
 def _new_pods(mesh: Mesh, probe_set: ProbeSet, world: World, excesses: Sequence[Excess]) -> list[Actor]:

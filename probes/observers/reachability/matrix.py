@@ -123,7 +123,7 @@ def read_batch(
     source: int, targets: Sequence[int], ports: Sequence[int], protocol: ProbeProtocol, batch: dict[str, Any]
 ) -> list[Probe]:
     """The probes of a batch, from the columns of its result."""
-    names = ("outcome", "seen", "ttl", "detail")
+    names = ("outcome", "peer", "ttl", "detail")
     rows = zip(targets, ports, batch["rtt_us"], *(column(batch, name) for name in names), strict=True)
     return [
         Probe(

@@ -128,7 +128,7 @@ def _echo(cluster: Cluster, source: ProbePod, targets: list[ProbePod]) -> list[M
             else:
                 measured[number].errors.append(f"{kind}: {detail}")
     trains = [
-        _batch(kind, [targets[number]] * SAMPLES, {"window": 1, "patience": PATIENCE}) for number, kind in answering
+        _batch(kind, [targets[number]] * SAMPLES, {"window": 1, "max_failures": PATIENCE}) for number, kind in answering
     ]
     answers = _ask(cluster, source, [{"op": "probe", "batches": [train]} for train in trains])
     for (number, kind), answer in zip(answering, answers, strict=True):

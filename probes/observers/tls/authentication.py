@@ -121,7 +121,7 @@ def observe_entrances(
 
     def work(cluster: Cluster, pod: ProbePod) -> dict[str, Any]:
         targets = [target_of(trial, plan, credentials) for trial in trials[pod.region]]
-        return ask_probe(cluster, pod, {"op": "enter", "timeout": TIMEOUT_S, "targets": targets}, within=WITHIN)
+        return ask_probe(cluster, pod, {"op": "authenticate", "timeout": TIMEOUT_S, "targets": targets}, within=WITHIN)
 
     presented: list[Presented] = []
     logins: list[Login] = []
@@ -185,7 +185,7 @@ def target_of(trial: Trial, plan: DatabasePlan, credentials: Credentials) -> dic
         "protocols": [] if sql else ["h2", "http/1.1"],
     }
     if isinstance(trial, Handshake):
-        return target | {"name": trial.name, "authority": credentials.authority}
+        return target | {"name": trial.name, "ca": credentials.authority}
     startup = {"user": trial.user, "database": LOGIN_DATABASE}
     if trial.attempt is Attempt.PLAINTEXT:
         said = {"startup": startup} if sql else {"request": base64.b64encode(console_request(trial, plan)).decode()}
@@ -198,7 +198,7 @@ def target_of(trial: Trial, plan: DatabasePlan, credentials: Credentials) -> dic
         return target | {"startup": startup, "password": PUBLISHED_PASSWORD}
     if trial.attempt is Attempt.RIGHTFUL and credentials.rightful is None:
         # A password is said to nobody who has not shown who he is.
-        return target | {"startup": startup, "password": credentials.password, "authority": credentials.authority}
+        return target | {"startup": startup, "password": credentials.password, "ca": credentials.authority}
     return target | (shown(credentials.rightful) if trial.attempt is Attempt.RIGHTFUL else {}) | {"startup": startup}
 
 
@@ -228,8 +228,8 @@ def read_handshake(source: str, trial: Handshake, answer: Answer, believed: Sequ
         verified, detail = None, unreached(answer)
     elif answer.get("secured"):
         verified, detail = True, ""
-    elif "distrust" in answer:
-        verified, detail = False, answer["distrust"]
+    elif "verify_error" in answer:
+        verified, detail = False, answer["verify_error"]
     else:
         verified, detail = False, declined(answer) or answer.get("alert") or answer.get("detail") or "it hung up"
     return Presented(
@@ -249,7 +249,7 @@ def read_entry(source: str, trial: Entry, answer: Answer) -> Login:
     """What came of an attempt to get in."""
     if answer["outcome"] != "open":
         accepted, detail = None, unreached(answer)
-    elif "heard" in answer:
+    elif "response" in answer:
         accepted, detail = read_words(answer)
     else:
         accepted, detail = read_login(answer, plain=trial.attempt is Attempt.PLAINTEXT)
@@ -259,7 +259,7 @@ def read_entry(source: str, trial: Entry, answer: Answer) -> Login:
 
 def read_login(answer: Answer, *, plain: bool) -> tuple[bool | None, str]:
     """Whether somebody was logged in, and the server's words; None when it was not about who he is."""
-    asked, code = answer.get("asked", []), answer.get("code", "")
+    asked, code = answer.get("auth_methods", []), answer.get("code", "")
     words = f"{code} {answer.get('message', '')}".strip()
     if answer.get("ready"):
         return True, "logged in"
@@ -271,8 +271,8 @@ def read_login(answer: Answer, *, plain: bool) -> tuple[bool | None, str]:
         # Who has passed the authentication has got in, unless it is his name that is turned away behind it.
         inside = bool(answer.get("authenticated")) and not code.startswith("28")
         return inside, words
-    if code or "distrust" in answer or declined(answer):
-        return None, words or answer.get("distrust") or declined(answer)
+    if code or "verify_error" in answer or declined(answer):
+        return None, words or answer.get("verify_error") or declined(answer)
     if answer.get("closed"):
         return False, answer.get("detail") or "hung up"
     return None, answer.get("detail") or f"asks for {', '.join(asked) or 'nothing'} and says no more"
@@ -280,7 +280,7 @@ def read_login(answer: Answer, *, plain: bool) -> tuple[bool | None, str]:
 
 def read_words(answer: Answer) -> tuple[bool | None, str]:
     """Whether who spoke HTTP was answered with anything but a refusal or the way to TLS, and with what."""
-    heard = base64.b64decode(answer["heard"])
+    heard = base64.b64decode(answer["response"])
     if heard[3:4] == bytes([HTTP2_SETTINGS]):
         return True, "answered in HTTP/2"
     if heard.startswith(b"HTTP/1."):

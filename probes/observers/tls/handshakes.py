@@ -85,7 +85,7 @@ def tls_operation(doors: list[Door]) -> Operation:
     return {
         "op": "tls",
         "timeout": TIMEOUT_S,
-        "patience": PATIENCE_S,
+        "alert_timeout": PATIENCE_S,
         "targets": [
             {
                 "address": str(door.address),
@@ -111,7 +111,7 @@ def let_in(answer: dict[str, Any]) -> tuple[bool | None, str]:
         return None, f"TCP {answer['outcome']}: {answer.get('detail', '')}"
     if "alert" in answer:
         return False, str(answer["alert"])
-    heard = base64.b64decode(answer.get("heard", ""))
+    heard = base64.b64decode(answer.get("response", ""))
     if heard[3:4] == bytes([HTTP2_SETTINGS]):
         return True, "answered in HTTP/2"
     if heard.startswith(b"HTTP/1."):

@@ -171,12 +171,12 @@ def _operations(knockers: Sequence[Knocker], targets: Sequence[Endpoint]) -> lis
         for hops in range(1, HOPS + 1)
     ]
     knocks = {
-        "kind": "knock",
+        "kind": "connect",
         "targets": [[str(knocker.target.address), knocker.port, ""] for knocker in knockers],
         "timeout": KNOCK_TIMEOUT_S,
     }
     return [
-        {"op": "clock", "rounds": CLOCK_ROUNDS, "enough": CLOCK_ENOUGH_S, "timeout": CLOCK_TIMEOUT_S},
+        {"op": "clock", "rounds": CLOCK_ROUNDS, "target_rtt": CLOCK_ENOUGH_S, "timeout": CLOCK_TIMEOUT_S},
         {"op": "read", "files": [f"/proc/sys/{name.replace('.', '/')}" for name in SETTINGS]},
         {"op": "probe", "batches": [*traces, knocks]},
     ]
@@ -353,7 +353,7 @@ def _connect(post: Outpost, targets: Sequence[tuple[str, int]]) -> list[tuple[Pr
     timeout = CLOSED_TIMEOUT_S if post.stand is Stand.INTERNET else KNOCK_TIMEOUT_S
     if not post.command:
         return connect_from_runner(targets, timeout)
-    batch: dict[str, Any] = {"kind": "knock", "targets": [[*target, ""] for target in targets], "timeout": timeout}
+    batch: dict[str, Any] = {"kind": "connect", "targets": [[*target, ""] for target in targets], "timeout": timeout}
     if post.address is not None:
         batch["source"] = str(post.address)
     answer = run_agent_at(post, [{"op": "probe", "batches": [batch]}], within=WITHIN).operations[0]

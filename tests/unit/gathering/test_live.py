@@ -143,7 +143,7 @@ def test_probes_that_cannot_be_removed_do_not_keep_the_environment_up(run, did, 
 
 def test_a_missing_right_is_a_users_error(run, did, monkeypatch):
     def refuse(_mesh: object) -> None:
-        raise MissingPermissions("eu: the verifier may not\n  list nodes in the whole cluster")
+        raise MissingPermissions("eu: the verifier may not\n  list nodes at the cluster scope")
 
     monkeypatch.setattr(preflight, "check", refuse)
     live = source(did)

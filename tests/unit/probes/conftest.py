@@ -83,7 +83,7 @@ def listeners(pod):
         "tcp": [0],
         "udp": [0],
         "sink": [0],
-        "life": 30,
+        "lifetime": 30,
     }
     state = pod.run(operation).operations[0]
     yield {"name": name, "operation": operation, **{kind: ports[0] for kind, ports in state["ports"].items()}}

@@ -59,4 +59,4 @@ def test_without_the_rights_it_is_said_what_is_missing(drain, churn, monkeypatch
     assert not drain.is_allowed(ProbePod("east", "east-1", "meshproof", "probe-2", on_host=False))
     ((region, subject, reason),) = churn.missed
     assert (region, subject) == ("east", "east-1, drained")
-    assert "patch nodes/east-1 in the whole cluster" in reason
+    assert "patch nodes/east-1 at the cluster scope" in reason

@@ -24,13 +24,13 @@ LISTEN = "0A"  # as /proc/net/tcp writes the state
 
 def test_an_open_tcp_port_says_who_answered_and_whom_it_saw(pod, listeners):
     (row,) = pod.probe("tcp", ["127.0.0.1", listeners["tcp"], "east/alpha"])
-    assert (row["outcome"], row["seen"], row["sends"]) == ("open", "127.0.0.1", 1)
+    assert (row["outcome"], row["peer"], row["sends"]) == ("open", "127.0.0.1", 1)
     assert row["rtt_us"] > 0
 
 
 def test_udp_is_echoed_with_identity_and_source(pod, listeners):
     (row,) = pod.probe("udp", ["127.0.0.1", listeners["udp"], "east/alpha"], tries=3)
-    assert (row["outcome"], row["seen"]) == ("open", "127.0.0.1")
+    assert (row["outcome"], row["peer"]) == ("open", "127.0.0.1")
 
 
 @pytest.mark.parametrize("kind", ["tcp", "udp"])
@@ -80,7 +80,7 @@ def test_what_is_unfinished_at_the_deadline_is_inconclusive(pod):
 
 def test_patience_ends_a_batch_that_gets_no_answer(pod):
     with bound(socket.SOCK_DGRAM) as port:
-        result = pod.probe("udp", *[["127.0.0.1", port, "x"]] * 5, timeout=0.05, window=1, patience=2)
+        result = pod.probe("udp", *[["127.0.0.1", port, "x"]] * 5, timeout=0.05, window=1, max_failures=2)
     assert [row["outcome"] for row in result] == ["dropped"] * 2 + ["inconclusive"] * 3
 
 
@@ -128,7 +128,7 @@ def test_an_address_that_is_not_ours_cannot_be_listened_on(pod):
         "identity": "x",
         "address": "192.0.2.200",
         "tcp": [0],
-        "life": 5,
+        "lifetime": 5,
     }
     assert "listen:" in pod.run(operation).operations[0]["error"]
 
@@ -147,7 +147,7 @@ def test_listeners_end_by_themselves(pod):
         "identity": "x",
         "address": "127.0.0.1",
         "tcp": [0],
-        "life": 0.3,
+        "lifetime": 0.3,
     }
     wait_until_refused(pod.run(operation).operations[0]["ports"]["tcp"][0])
 

@@ -19,7 +19,7 @@ FORGED = forged_credential(AUTHORITY.certificate, "root")
 
 def enter(pod, port, **options):
     target = {"address": "127.0.0.1", "port": port, "name": "db.east", "upgrade": True, "protocols": [], **options}
-    run = pod.run({"op": "enter", "timeout": 5.0, "targets": [target]})
+    run = pod.run({"op": "authenticate", "timeout": 5.0, "targets": [target]})
     return run.operations[0]["targets"][0]
 
 
@@ -57,16 +57,16 @@ def secure(serve):
 
 
 def test_the_chain_is_seen_and_believed_for_its_name(pod, secure):
-    answer = enter(pod, secure.port, authority=AUTHORITY.pem)
+    answer = enter(pod, secure.port, ca=AUTHORITY.pem)
     assert answer["secured"]
     assert served(answer) == NODE.certificate
     assert answer["protocol"].startswith("TLSv1.")
 
 
-@pytest.mark.parametrize("wrong", [{"name": "db.west"}, {"authority": CertificateAuthority("other").pem}])
+@pytest.mark.parametrize("wrong", [{"name": "db.west"}, {"ca": CertificateAuthority("other").pem}])
 def test_who_is_not_believed_is_seen_all_the_same(pod, secure, wrong):
-    answer = enter(pod, secure.port, **{"authority": AUTHORITY.pem, **wrong})
-    assert answer["distrust"]
+    answer = enter(pod, secure.port, **{"ca": AUTHORITY.pem, **wrong})
+    assert answer["verify_error"]
     assert served(answer) == NODE.certificate
     assert not answer.get("secured")
 
@@ -101,13 +101,13 @@ def test_passwords_are_said_in_every_way(pod, serve, asks, password, expected):
     server = serve(server_context(NODE), asks, password="cockroach")
     answer = log_in(pod, server.port, user="craig", password=password)
     assert accepted(answer) is expected
-    assert answer["asked"] == ["SCRAM-SHA-256" if asks == "scram" else asks]
+    assert answer["auth_methods"] == ["SCRAM-SHA-256" if asks == "scram" else asks]
 
 
 def test_no_password_is_said_to_a_server_that_is_not_believed(pod, serve):
     server = serve(server_context(AUTHORITY.issue("node", names=("elsewhere",))), "password")
-    answer = log_in(pod, server.port, password="secret", authority=AUTHORITY.pem)
-    assert answer["distrust"]
+    answer = log_in(pod, server.port, password="secret", ca=AUTHORITY.pem)
+    assert answer["verify_error"]
     assert accepted(answer) is None
     assert server.startups == []
 
@@ -153,14 +153,14 @@ def test_many_attempts_at_one_address_answer_in_their_places(pod, secure):
     target = {"address": "127.0.0.1", "port": secure.port, "name": "db.east", "upgrade": True, "protocols": []}
     shown = {"certificate": ROOT.certificate, "key": ROOT.key}
     targets = [target | {"startup": startup}, target | {"startup": startup} | shown] * 3
-    answers = pod.run({"op": "enter", "timeout": 5.0, "targets": targets}).operations[0]["targets"]
+    answers = pod.run({"op": "authenticate", "timeout": 5.0, "targets": targets}).operations[0]["targets"]
     assert [accepted(answer) for answer in answers] == [False, True] * 3
 
 
 def test_words_are_heard_after_the_handshake(pod, serve):
     request = base64.b64encode(b"\0\0\0\x08\0\x03\0\0").decode()
     answer = enter(pod, serve(server_context(NODE)).port, request=request)
-    assert base64.b64decode(answer["heard"]).startswith(b"R")
+    assert base64.b64decode(answer["response"]).startswith(b"R")
 
 
 def test_a_port_that_does_not_answer_is_tried_once(pod, secure):
@@ -169,7 +169,7 @@ def test_a_port_that_does_not_answer_is_tried_once(pod, secure):
         with socket.create_connection(("127.0.0.1", port)):  # the kernel keeps one waiting, and drops who comes then
             target = {"address": "127.0.0.1", "name": "db.east", "upgrade": True, "protocols": []}
             targets = [target | {"port": each} for each in (port, secure.port, port, secure.port)]
-            answers = pod.run({"op": "enter", "timeout": 0.3, "targets": targets}).operations[0]["targets"]
+            answers = pod.run({"op": "authenticate", "timeout": 0.3, "targets": targets}).operations[0]["targets"]
     assert [answer["outcome"] for answer in answers] == ["dropped", "open", "dropped", "open"]
     assert [answers[place]["detail"] for place in (0, 2)] == [
         "no answer within 0.3 s",

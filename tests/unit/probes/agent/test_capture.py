@@ -16,11 +16,11 @@ HERE = "127.0.0.1"
 
 def sent(port, *payloads, protocol=17, copies=1):
     packets = [[HERE, port, base64.b64encode(payload).decode()] for payload in payloads]
-    return {"op": "send", "protocol": protocol, "source": HERE, "packets": packets, "copies": copies, "apart": 0.001}
+    return {"op": "send", "protocol": protocol, "source": HERE, "packets": packets, "copies": copies, "interval": 0.001}
 
 
 def awaited(listeners, prefix, number, patience=5.0):
-    return {"op": "marked", "name": listeners["name"], "prefix": prefix, "number": number, "patience": patience}
+    return {"op": "wait_marks", "name": listeners["name"], "prefix": prefix, "count": number, "timeout": patience}
 
 
 def test_marks_are_noted_and_answered_by_nobody(pod, listeners):
@@ -51,14 +51,14 @@ def test_patience_with_marks_comes_to_an_end(pod, listeners):
 
 def test_each_copy_of_a_packet_is_sent(pod, listeners):
     answer = pod.run(sent(listeners["udp"], b"mark m.a", b"mark m.b", copies=3)).operations[0]
-    assert answer["refusals"] == ["", ""]
+    assert answer["errors"] == ["", ""]
     assert pod.run(awaited(listeners, "m.b", 1)).operations[0]["seen"]["marked"] == {"m.a": 3, "m.b": 3}
 
 
 def test_what_the_kernel_will_not_send_is_told_with_its_reason(pod):
     packets = [["255.255.255.255", 9, ""]]
-    answer = pod.run({"op": "send", "protocol": 17, "source": HERE, "packets": packets, "copies": 1, "apart": 0})
-    assert answer.operations[0]["refusals"] != [""]
+    answer = pod.run({"op": "send", "protocol": 17, "source": HERE, "packets": packets, "copies": 1, "interval": 0})
+    assert answer.operations[0]["errors"] != [""]
 
 
 def test_a_batch_bears_the_mark_that_it_was_given(pod):
@@ -81,7 +81,7 @@ def test_a_capture_takes_what_its_filter_lets_through_and_gives_it_back_at_the_e
     # Nobody else on this machine sends to 127.66.0.0/16.
     name = f"capture-{secrets.token_hex(4)}"
     program = capture_filter([IPv4Network("127.66.0.0/16")], [1])
-    begin = {"op": "capture", "name": name, "life": 20, "toward": [HERE], "filter": program, "most": 8}
+    begin = {"op": "capture", "name": name, "lifetime": 20, "toward": [HERE], "filter": program, "max_packets": 8}
     assert pod.run(begin).operations[0]["toward"] == {HERE: "lo"}
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ours:
         ours.sendto(b"to be seen", ("127.66.0.1", 9))
@@ -98,7 +98,7 @@ def test_a_capture_takes_what_its_filter_lets_through_and_gives_it_back_at_the_e
 def test_a_capture_that_is_full_counts_what_it_leaves_out(pod):
     name = f"capture-{secrets.token_hex(4)}"
     program = capture_filter([IPv4Network("127.67.0.0/16")], [1])
-    pod.run({"op": "capture", "name": name, "life": 20, "toward": [HERE], "filter": program, "most": 2})
+    pod.run({"op": "capture", "name": name, "lifetime": 20, "toward": [HERE], "filter": program, "max_packets": 2})
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ours:
         for _ in range(3):
             ours.sendto(b"x", ("127.67.0.1", 9))

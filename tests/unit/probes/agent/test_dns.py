@@ -62,7 +62,7 @@ def serving(answer):
 
 
 def ask(pod, *questions, **options):
-    run = pod.run({"op": "dns", "questions": list(questions), "timeout": 1.0, **options})
+    run = pod.run({"op": "dns", "queries": list(questions), "timeout": 1.0, **options})
     return run.operations[0]["answers"]
 
 
@@ -153,7 +153,7 @@ def test_nonsense_is_no_answer(pod):
 
     with serving(Nonsense) as port:
         (answer,) = ask(pod, ["127.0.0.1", port, SERVICE, "A", "udp"])
-    assert answer["broken"]
+    assert answer["malformed"]
     assert answer["answers"] == []
 
 

@@ -160,7 +160,7 @@ def transfer(make_pod):
         wait = f"until ip netns exec far grep -q :{PORT + 1:04X} /proc/net/tcp; do :; done\n"
         pod = make_pod(*PREFIX, "sh", "-c", "".join([PATH, listen, wait, *changes, 'exec "$@"']), "sh")
         operation = {"target": [FAR, PORT + 1, IDENTITY], "bytes": 1 << 20, "seconds": 8, "rounds": 1}
-        return pod.run({"op": "transfer", **operation, "patience": 0.5}).operations[0]["rounds"][0]
+        return pod.run({"op": "transfer", **operation, "stall_timeout": 0.5}).operations[0]["rounds"][0]
 
     return send
 

@@ -51,8 +51,8 @@ def test_one_batch_for_each_number_of_hops_is_a_trace(traveller):
 
 
 def test_probes_leave_from_the_address_that_is_asked_for(traveller):
-    assert [row["outcome"] for row in traveller.probe("knock", ["10.9.2.2", 1, ""], timeout=0.3)] == ["refused"]
-    (row,) = traveller.probe("knock", ["10.9.2.2", 1, ""], timeout=0.3, source="10.9.1.9")
+    assert [row["outcome"] for row in traveller.probe("connect", ["10.9.2.2", 1, ""], timeout=0.3)] == ["refused"]
+    (row,) = traveller.probe("connect", ["10.9.2.2", 1, ""], timeout=0.3, source="10.9.1.9")
     assert row["outcome"] == "dropped"
 
 
@@ -61,7 +61,7 @@ def test_datagrams_too(traveller):
     assert row["outcome"] == "open"
 
 
-@pytest.mark.parametrize("kind", ["knock", "icmp"])
+@pytest.mark.parametrize("kind", ["connect", "icmp"])
 def test_an_address_that_is_not_the_places_own_says_nothing_about_the_target(pod, kind):
     (row,) = pod.probe(kind, ["127.0.0.1", 1, ""], source="192.0.2.1")
     assert row["outcome"] == "inconclusive"
@@ -105,7 +105,7 @@ class Talking:
 
 @pytest.mark.parametrize("ahead", [0.0, 100.0])
 def test_the_runners_clock_is_asked_over_the_exec(ahead):
-    question = {"op": "clock", "rounds": 3, "enough": 0.0, "timeout": 5.0}
+    question = {"op": "clock", "rounds": 3, "target_rtt": 0.0, "timeout": 5.0}
     run = run_agent(Talking(ahead), "meshproof", "pod", [question], within=WITHIN)
     rounds = run.operations[0]["rounds"]
     assert len(rounds) == 3
@@ -114,7 +114,7 @@ def test_the_runners_clock_is_asked_over_the_exec(ahead):
 
 
 def test_a_clock_that_nobody_answers_is_an_error_of_that_operation_alone(pod):
-    question = {"op": "clock", "rounds": 3, "enough": 0.0, "timeout": 0.2}
+    question = {"op": "clock", "rounds": 3, "target_rtt": 0.0, "timeout": 0.2}
     silent = Talking()
     silent_exec = silent.exec
     silent.exec = lambda *arguments, answer=None, **options: silent_exec(*arguments, **options)

@@ -15,14 +15,14 @@ from probes.runtime.agent_client import COMMAND, ROUND_MARK, agent_program, fram
 def doors(pod):
     """Doors on loopback on two free ports; closed at the end."""
     name = f"doors-{secrets.token_hex(6)}"
-    operation = {"op": "doors", "name": name, "identity": "east/alpha", "address": "127.0.0.1", "life": 30}
+    operation = {"op": "listen_ports", "name": name, "identity": "east/alpha", "address": "127.0.0.1", "lifetime": 30}
     opened = pod.run({**operation, "tcp": [0], "udp": [0]}).operations[0]
     yield {"name": name, "tcp": opened["ports"]["tcp"][0], "udp": opened["ports"]["udp"][0]}
     pod.run({"op": "stop", "name": name})
 
 
 def account(pod, doors):
-    return pod.run({"op": "account", "name": doors["name"]}).operations[0]["seen"]
+    return pod.run({"op": "take_counters", "name": doors["name"]}).operations[0]["seen"]
 
 
 def test_doors_tell_port_and_source_of_a_connection_and_forget_it_when_it_was_told(pod, doors):
@@ -42,7 +42,7 @@ def test_doors_know_a_datagram_by_its_mark_whoever_it_seems_to_come_from(pod, do
 
 def test_a_door_that_cannot_be_had_is_told_and_the_others_open(pod, doors):
     name = f"doors-{secrets.token_hex(6)}"
-    operation = {"op": "doors", "name": name, "identity": "east/beta", "address": "127.0.0.1", "life": 30}
+    operation = {"op": "listen_ports", "name": name, "identity": "east/beta", "address": "127.0.0.1", "lifetime": 30}
     opened = pod.run({**operation, "tcp": [doors["tcp"], 0]}).operations[0]
     try:
         assert opened["failed"] == {f"tcp {doors['tcp']}": "Address already in use"}
@@ -53,14 +53,19 @@ def test_a_door_that_cannot_be_had_is_told_and_the_others_open(pod, doors):
 
 def test_a_sweep_finds_listeners_and_refusals_alike(pod, doors):
     port = doors["tcp"]
-    operation = {"op": "sweep", "address": "127.0.0.1", "timeout": 1.0, "window": 64}
+    operation = {"op": "port_scan", "address": "127.0.0.1", "timeout": 1.0, "window": 64}
     swept = pod.run({**operation, "ports": [[port - 40, port + 40]]}).operations[0]
     assert swept["reached"] == list(range(port - 40, port + 41))
     assert swept["undecided"] == []
 
 
 def test_a_held_connection_goes_on_until_a_line_is_said(listeners):
-    operation = {"op": "hold", "target": ["127.0.0.1", listeners["sink"], "east/alpha"], "every": 0.02, "seconds": 20}
+    operation = {
+        "op": "hold",
+        "target": ["127.0.0.1", listeners["sink"], "east/alpha"],
+        "interval": 0.02,
+        "seconds": 20,
+    }
     plan = json.dumps({"deadline": 20, "control": None, "operations": [operation]}).encode()
     with subprocess.Popen(
         [sys.executable, *COMMAND[1:]], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0

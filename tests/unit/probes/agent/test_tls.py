@@ -56,21 +56,21 @@ def handshake(pod, port, credential=None, **options):
     target = {"address": "127.0.0.1", "port": port, "name": "store", "protocols": ["h2"], "request": request}
     if credential:
         target |= {"certificate": credential.certificate, "key": credential.key}
-    plan = {"op": "tls", "timeout": 5.0, "patience": 0.3, "targets": [{**target, **options}]}
+    plan = {"op": "tls", "timeout": 5.0, "alert_timeout": 0.3, "targets": [{**target, **options}]}
     return pod.run(plan).operations[0]["targets"][0]
 
 
 def test_whom_the_server_trusts_gets_an_answer_and_sees_its_certificate(pod, port, server):
     own, client = server
     answer = handshake(pod, port, client)
-    assert base64.b64decode(answer["heard"]) == b"welcome"
+    assert base64.b64decode(answer["response"]) == b"welcome"
     assert base64.b64decode(answer["certificate"]) == ssl.PEM_cert_to_DER_cert(own.certificate)
 
 
 def test_who_shows_no_certificate_is_refused_also_when_that_comes_after_the_handshake(pod, port):
     answer = handshake(pod, port)
     assert "ALERT" in answer["alert"]
-    assert not answer.get("heard")
+    assert not answer.get("response")
 
 
 def test_who_is_refused_has_seen_the_server_s_certificate_all_the_same(pod, port, server):
@@ -85,12 +85,12 @@ def test_who_shows_a_foreign_certificate_is_refused(pod, port):
 
 def test_who_speaks_no_tls_gets_no_welcome(pod, port):
     answer = handshake(pod, port, plain=True)
-    assert b"welcome" not in base64.b64decode(answer.get("heard", ""))
+    assert b"welcome" not in base64.b64decode(answer.get("response", ""))
     assert "secured" not in answer
 
 
 def test_a_knock_is_open_once_it_is_connected(pod, port):
-    (row,) = pod.probe("knock", ["127.0.0.1", port, ""])
+    (row,) = pod.probe("connect", ["127.0.0.1", port, ""])
     assert row["outcome"] == "open"
     assert row["rtt_us"] >= 0
 
@@ -98,6 +98,6 @@ def test_a_knock_is_open_once_it_is_connected(pod, port):
 def test_a_knock_at_a_closed_port_is_refused(pod):
     with closing(socket.create_server(("127.0.0.1", 0))) as listener:
         closed = listener.getsockname()[1]
-    (row,) = pod.probe("knock", ["127.0.0.1", closed, ""])
+    (row,) = pod.probe("connect", ["127.0.0.1", closed, ""])
     assert row["outcome"] == "refused"
     assert handshake(pod, closed)["outcome"] == "refused"

@@ -219,11 +219,11 @@ def test_preflight_passes_where_everything_is_allowed(mesh, calico_pods):
 @pytest.mark.parametrize(
     ("denied", "told"),
     [
-        (("list", "nodes"), "list nodes in the whole cluster"),
-        (("list", "ippools"), "list ippools.crd.projectcalico.org in the whole cluster"),
+        (("list", "nodes"), "list nodes at the cluster scope"),
+        (("list", "ippools"), "list ippools.crd.projectcalico.org at the cluster scope"),
         (("create", "pods"), "create pods in namespace meshproof"),
         (("create", "pods/exec"), "create pods/exec in namespace kube-system"),
-        (("list", "pods"), "list pods in the whole cluster"),
+        (("list", "pods"), "list pods at the cluster scope"),
     ],
 )
 def test_preflight_names_the_missing_rule_and_what_to_do(mesh, cluster, calico_pods, denied, told):

@@ -81,7 +81,7 @@ def test_a_log_may_be_empty_grow_or_rotate(cluster):
 def test_a_read_that_resets_counters_is_not_retried(api, cluster):
     api.exec_status = 500
     with pytest.raises(ExecFailed):
-        run_agent(cluster, "a", "b", [{"op": "account", "name": "listeners"}], within=WITHIN)
+        run_agent(cluster, "a", "b", [{"op": "take_counters", "name": "listeners"}], within=WITHIN)
     assert len(api.execs) == 1
 
 

@@ -109,8 +109,8 @@ def test_an_agent_that_takes_the_place_of_one_whose_stream_broke_is_told_too(ove
 
 def test_an_agent_tells_rounds_until_it_is_told_to_stop():
     operation = (
-        b'{"op": "watch", "targets": [["127.0.0.1", 9, "nobody"]], "every": 0.01, "timeout": 0.2,'
-        b' "names": [["127.0.0.1", 9, "cockroachdb.east"]], "names_each": 2}'
+        b'{"op": "watch", "targets": [["127.0.0.1", 9, "nobody"]], "interval": 0.01, "timeout": 0.2,'
+        b' "names": [["127.0.0.1", 9, "cockroachdb.east"]], "dns_every": 2}'
     )
     plan = b'{"deadline": 20, "control": null, "operations": [' + operation + b"]}"
     with subprocess.Popen(

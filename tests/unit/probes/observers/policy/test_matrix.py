@@ -97,7 +97,7 @@ def test_all_pairs_of_parties_are_tried_in_all_pairs_of_regions(scene, source, t
 
 
 def test_what_must_pass_is_what_the_plan_allows(scene):
-    passing = {(*ends(scene, flow), flow.port) for flow in scene.flows() if flow.must_pass and flow.kind == "knock"}
+    passing = {(*ends(scene, flow), flow.port) for flow in scene.flows() if flow.must_pass and flow.kind == "connect"}
     near = ((Party.ROLE, "database", "east"), (Party.MEMBER, "store", "east"), 2379)
     far = ((Party.ROLE, "database", "east"), (Party.MEMBER, "store", "west"), 2379)
     assert near in passing
@@ -112,7 +112,7 @@ def test_what_may_be_asked_of_another_role_is_asked_of_real_pods_only(scene):
 
 def test_members_are_only_knocked_at_where_somebody_may(scene):
     tried = [flow for flow in scene.flows() if scene.sides[flow.target].participant.party is Party.MEMBER]
-    assert {flow.kind for flow in tried} == {"knock"}
+    assert {flow.kind for flow in tried} == {"connect"}
     assert {flow.port for flow in tried} == {26257, 8080, 2379}
 
 

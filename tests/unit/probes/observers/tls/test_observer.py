@@ -162,7 +162,7 @@ def test_a_password_is_said_only_to_a_verified_server():
         target = target_of(entry(attempt), PLAN, credentials)
         if target.get("password") == "secret":
             assert attempt is Attempt.RIGHTFUL
-            assert target["authority"] == AUTHORITY.pem
+            assert target["ca"] == AUTHORITY.pem
 
 
 def test_nodes_speak_as_their_engine_does():
@@ -174,7 +174,7 @@ def test_nodes_speak_as_their_engine_does():
 
 
 def heard(text):
-    return {"outcome": "open", "heard": base64.b64encode(text).decode(), "closed": not text}
+    return {"outcome": "open", "response": base64.b64encode(text).decode(), "closed": not text}
 
 
 @pytest.mark.parametrize(
