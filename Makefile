@@ -1,4 +1,4 @@
-# Everything a person or a machine does with this project. `make help` lists it.
+# Development and verification tasks. `make help` lists them.
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
@@ -12,7 +12,7 @@ TESTS := tests/
 SWEEP_SAMPLE := --sample 40 --no-database --profile aws-calico --state broken \
 	--requirement NET-ADDR --requirement NET-ROUTE --requirement MESH-CP \
 	--fault stale-peer-address --fault own-service-range-installed --fault second-plugin --fault wrong-block-size
-# Byte code is kept, also where the environment forbids it: without it each run compiles all that it imports.
+# Always cache bytecode: otherwise every run recompiles all its imports.
 unexport PYTHONDONTWRITEBYTECODE
 
 NAME ?= demo
@@ -23,12 +23,12 @@ ARGS ?=
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 	@echo
-	@echo '  ENV=FILE      what to verify (default: lab:aws-calico)       make verify ENV=prod.yaml'
+	@echo '  ENV=FILE      the environment (default: lab:aws-calico)      make verify ENV=prod.yaml'
 	@echo '  ARGS="..."    further options, see ARGS=--help               make verify ARGS="--requirement NET-POD"'
 	@echo '  NAME=...      the lab of lab-up and lab-down (default: demo)'
-	@echo '  PROFILE=...   what lab-up makes (default: aws-calico)        make lab-up PROFILE=azure-cilium'
+	@echo '  PROFILE=...   profile for lab-up (default: aws-calico)       make lab-up PROFILE=azure-cilium'
 
-setup: ## Install what is missing: system tools (apt) and Python packages (.venv)
+setup: ## Install missing system tools (apt) and Python packages (.venv)
 	@tools/setup.sh --dev
 
 verify: ## Verify ENV and write reports; fails unless the gate passes (docs/reference/gate.md)
@@ -40,7 +40,7 @@ verify-all: ## Verify a lab of every profile; SHOULD requirements count too
 	@$(PYTHON_BIN) tools/verify.py $(ARGS)
 	@$(PYTEST) suites/ -n auto --env lab:kubeadm --gate all $(ARGS)
 
-test: ## Run this project's own tests, then plant a sample of faults and see that they are found
+test: ## Run the project's tests, then inject a sample of faults and verify that they are detected
 	@tools/setup.sh --dev
 	@$(PYTEST) $(TESTS) -n auto $(ARGS)
 	@$(if $(ARGS),,$(PYTHON_BIN) tools/prove.py --sample 12 --narrow --reports reports/sample)
@@ -62,11 +62,11 @@ docs: ## Build the manual in site/; a broken link or anchor is an error
 	@tools/setup.sh --dev
 	@NO_MKDOCS_2_WARNING=1 $(PYTHON_BIN) -m mkdocs build
 
-prove: ## Plant every fault of the catalogue and see that it is found (reports/proof.md)
+prove: ## Inject every fault in the catalogue and verify that it is detected (reports/proof.md)
 	@tools/setup.sh --dev
 	@$(PYTHON_BIN) tools/prove.py $(ARGS)
 
-sweep: ## Fail each API and exec request in turn and see that no verdict flips (reports/sweep.json)
+sweep: ## Fail each API and exec request in turn and verify that no verdict flips (reports/sweep.json)
 	@tools/setup.sh --dev
 	@$(PYTHON_BIN) -m tools.sweep $(ARGS)
 
@@ -74,18 +74,18 @@ bench: ## Measure speed and memory (reports/bench.json)
 	@tools/setup.sh --dev
 	@$(PYTHON_BIN) tools/bench.py $(ARGS)
 
-plots: ## Draw what bench measured of growth (docs/internals/performance/*.svg)
+plots: ## Plot the scalability results of bench (docs/internals/performance/*.svg)
 	@tools/setup.sh --dev
 	@$(PYTHON_BIN) tools/plots.py $(ARGS)
 
-lab-up: ## Bring the lab NAME up and keep it
+lab-up: ## Start the lab NAME and leave it running
 	@tools/setup.sh
 	@$(PYTHON_BIN) -m meshproof lab up 'lab:$(PROFILE)' --name '$(NAME)' $(ARGS)
 
-lab-down: ## Take the lab NAME down
+lab-down: ## Stop and delete the lab NAME
 	@$(PYTHON_BIN) -m meshproof lab down '$(NAME)'
 
-schema: ## Write docs/reference/environment.schema.json again, after a change to the environment file's models
+schema: ## Regenerate docs/reference/environment.schema.json from the environment file's models
 	@tools/setup.sh
 	@$(PYTHON_BIN) -m provision.environment.schema
 

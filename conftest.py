@@ -4,10 +4,10 @@ pytest_plugins = [
     "fixtures.options",  # the command line
     "fixtures.run",  # loads the catalogue, chooses the source of facts, creates the run folder
     "fixtures.progress",  # terminal output during the run
-    "fixtures.environment",  # brings the environment up and down; `plan`, `fleet`, `provider`, `mesh`, `probe_set`
+    "fixtures.environment",  # environment setup and teardown; `plan`, `fleet`, `provider`, `mesh`, `probe_set`
     "fixtures.facts",  # `facts`, `database`
     "fixtures.requirements",  # selects checks by requirement, skips those that do not apply
-    "fixtures.lease",  # runs disruptive checks last and alone
+    "fixtures.lease",  # runs disruptive checks last, under an exclusive lock
     "fixtures.scenarios",  # `churn`, `drain` and other changes to the environment
     "fixtures.survival",  # `outages` of regions, under database load
     "fixtures.require",  # `require`, `evidence`

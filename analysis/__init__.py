@@ -1,1 +1,1 @@
-"""Pure judgement: facts and the plan go in, verdicts come out. Nothing here performs input or output."""
+"""Pure functions that compare observed cluster state (facts) with the declared design (plan) and return verdicts."""

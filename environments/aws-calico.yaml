@@ -1,17 +1,17 @@
 # Three regions on AWS, one kubeadm cluster in each, joined by Calico with BGP route reflectors.
-# Copy this file and write down your own design; docs/reference/environment.md explains every key. Delete the sections `database` and
-# `policy` if you have neither. Secrets do not belong here but in the kubeconfig.
+# Copy this file and adapt it to your design; docs/reference/environment.md explains every key. The `database` and
+# `policy` sections are optional. Keep credentials in the kubeconfig, not here.
 
 name: aws-calico
 profile: aws-calico
 
-# One file with a context for each region. A relative path starts at this file's folder.
+# One file with a context for each region. Relative paths are resolved from this file's directory.
 kubeconfig: ~/.kube/config
 
 cni:
   kind: calico-bgp
   encapsulation: ipip        # IPIP Always on every pool
-  services_routed: true      # BGPConfiguration.serviceClusterIPs: each service range is advertised to the others
+  services_routed: true      # BGPConfiguration.serviceClusterIPs: service CIDRs are advertised to the other clusters
   federation: true           # RemoteClusterConfigurations (Calico Enterprise); false with open-source Calico
 
 regions:
@@ -23,7 +23,7 @@ regions:
     service_cidr: 172.20.0.0/16
     dns_address: 172.20.0.10
     node_count: 4            # one control plane, which is the route reflector too, and three workers
-    block_size: 26           # 64 pod addresses to a block
+    block_size: 26           # 64 pod addresses per block
     as_number: 64512
     cluster_id: 244.0.0.1    # routeReflectorClusterID
     route_reflectors: {label: route-reflector=true}
@@ -54,31 +54,31 @@ regions:
     cluster_id: 244.0.0.3
     route_reflectors: {label: route-reflector=true}
 
-# The network below the mesh. Security groups are compared with this.
+# The node network. Security groups are verified against this section.
 underlay:
   cloud: aws
-  path_mtu: 1500             # at most 8500: larger packets do not get through peerings between regions
-  administrators: [198.51.100.20/32]  # your people and pipelines; nobody else may use SSH and the API
+  path_mtu: 1500             # at most 8500, the MTU of inter-region VPC peering
+  administrators: [198.51.100.20/32]  # the only CIDRs that may access SSH and the Kubernetes API
   open_ports: [22, 6443, 30000-32767]
-  # cloud_facts: aws  # ask AWS about routes, peerings and security groups; docs/guides/cloud-facts.md
+  # cloud_facts: aws  # query AWS for routes, peerings and security groups; docs/guides/cloud-facts.md
 
-# How nodes are reached by SSH. Without it NET-UNDR-012 and NET-UNDR-017 are inconclusive.
+# SSH access to the nodes, for NET-UNDR-012 and NET-UNDR-017.
 # ssh:
 #   user: ubuntu
 #   identity_file: ~/.ssh/mesh
 #   known_hosts: ~/.ssh/known_hosts  # host keys are always verified
 #   jump: ubuntu@bastion.example.net
 
-# A host of yours outside every region and without any rights there, to see what the internet sees.
+# An external host that no firewall rule authorizes, from which exposure to the internet is tested.
 # outside: {command: [ssh, probe@vantage.example.net], address: 198.51.100.66}
 
 dns:
-  external_name: www.example.net  # any name outside the clusters that their DNS must resolve
+  external_name: www.example.net  # an external name that every cluster must resolve
 
 database:
   engine: cockroachdb
   namespaces: {us-east-1: us-east-1, us-east-2: us-east-2, us-west-1: us-west-1}
-  ports: [26257, 8080]       # SQL and traffic between the nodes; the console
+  ports: [26257, 8080]       # SQL and inter-node RPC; DB Console
   service: cockroachdb       # the headless Service and the StatefulSet
   public_service: cockroachdb-public
   replicas: 3                # in each region
@@ -86,14 +86,14 @@ database:
   memory: 8Gi
   storage: 50Gi              # size of each pod's volume
   must_survive: []           # SQL databases that must survive the loss of a region, like [orders]
-  # How to log in. Without it, checks that need a login are not tested. `cockroach cert create-client` makes the files.
+  # Login credentials, from `cockroach cert create-client`. Without them, checks that need a login are not tested.
   # access:
   #   user: root
   #   ca_file: ~/.meshproof/prod/ca.crt
   #   certificate: ~/.meshproof/prod/client.root.crt
   #   key: ~/.meshproof/prod/client.root.key
 
-# What the network policy is for (docs/reference/areas/policy.md). Everything to and from the database that is not listed must be blocked.
+# The intended network policy (docs/reference/areas/policy.md). All other database traffic must be denied.
 policy:
   roles:
     database: app=cockroachdb
@@ -101,8 +101,8 @@ policy:
   allow:
     - {from: database, to: database, ports: [26257, 8080]}
     - {from: client, to: database, ports: [26257, 8080]}
-  region_label: geography    # the label by which database pods say their region
-  # namespace: policy-trials   # for the pods that try what gets through; by default that of the probes
+  region_label: geography    # the label that holds a database pod's region
+  # namespace: policy-trials   # for test pods; defaults to probes.namespace
 
 budgets:
   convergence: 30s
@@ -111,19 +111,19 @@ budgets:
   throughput_ratio: 0.8
   rto: 30s
   dns_answer: 1s
-  dns_change: 40s            # CoreDNS' caches included
-  clock_offset: 250ms        # CockroachDB's members leave when theirs is off by more than 400 ms
+  dns_change: 40s            # including CoreDNS caches
+  clock_offset: 250ms        # a CockroachDB node shuts down at an offset above 400 ms
   stall: 2s
-  rejoin: 10m                # until a region that returned has all its replicas again
-  certificate: 30d           # every certificate must still be valid for this long
+  rejoin: 10m                # until a recovered region is fully replicated
+  certificate: 30d           # minimum remaining validity
 
 bulk_bytes: 100000000        # size of a bulk transfer between two regions
 
-# A host of yours outside every region that answers a TCP connection with the source address it saw, on one line.
+# An external TCP server that responds with the client's source address, on one line.
 # egress: {address: 198.51.100.10, port: 80}
 
 probes:
   image: python:3.12-slim    # or a mirror of it in your own registry
   namespace: meshproof
   host_network: true
-  capture: false             # true lets probe pods in the nodes' network capture and craft packets (NET_RAW)
+  capture: false             # true lets host-network probe pods capture and craft packets (NET_RAW)

@@ -1,4 +1,4 @@
-# Everything that an environment file must say. The rest has defaults; docs/reference/environment.md explains every key.
+# The required keys of an environment file. All others have defaults; see docs/reference/environment.md.
 # By default contexts are named like their regions, and are in $KUBECONFIG or ~/.kube/config.
 
 name: minimal

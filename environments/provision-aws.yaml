@@ -40,7 +40,7 @@ regions:
     cluster_id: 244.0.0.3
 
 underlay:
-  administrators: [198.51.100.20/32]  # CHANGE: the public address of this machine; nobody else reaches SSH and the API
+  administrators: [198.51.100.20/32]  # CHANGE: your public address, the only one with access to SSH and the API
   open_ports: [22, 6443]
 
 dns: {external_name: www.example.net}

@@ -44,14 +44,14 @@ from storage.run_folder import Run
 F = TypeVar("F")
 
 GATHERED_ALONE = frozenset({"performance"})
-"""Families that measure speed: other workers' probes meanwhile would be measured as slowness of the network."""
+"""Families gathered under an exclusive lock, because concurrent probes would skew their measurements."""
 
 ACROSS_REGIONS = frozenset({"performance", "mtu", "encapsulation", "enforcement"})
-"""Families of what passes between regions, by many trials that each would wait for an answer across a cut."""
+"""Families with many cross-region probes, each of which would time out during a partition."""
 
 
 class Family(Generic[F]):
-    """A family of facts as an attribute of the cache: reading it gathers it, if nobody has yet."""
+    """A descriptor that exposes a fact family as a lazily gathered attribute of FactCache."""
 
     def __init__(self, kind: type[F]) -> None:
         self._kind = kind
@@ -64,15 +64,14 @@ class Family(Generic[F]):
     @overload
     def __get__(self, cache: FactCache, owner: type[FactCache]) -> F: ...
     def __get__(self, cache: FactCache | None, owner: type[FactCache]) -> Family[F] | F:
-        """The facts. Raises RequirementInconclusive when they could not be gathered."""
+        """Return the facts. Raises RequirementInconclusive if they could not be gathered."""
         return self if cache is None else cache.read(self._name, self._kind)
 
 
 class FactCache:
-    """The facts of a run, one JSON file per family in its folder, each gathered at most once.
+    """The facts of a run, stored as one JSON file per family and gathered at most once.
 
-    A family that could not be gathered is not tried again: every check that needs it is inconclusive for the same
-    reason, told in the instrument's words.
+    Failures are cached too: every check that needs the family is inconclusive with the same error.
     """
 
     inventory = Family(Inventory)
@@ -104,15 +103,11 @@ class FactCache:
         self._known: dict[str, object] = {}
 
     def file(self, family: str) -> Path:
-        """Where a family is kept."""
+        """Return the path of a family's file."""
         return facts_file(self._folder, family)
 
     def read(self, family: str, kind: type[F]) -> F:
-        """The family, gathered first if it must be.
-
-        Raises:
-            RequirementInconclusive: it could not be gathered.
-        """
+        """Return a family, gathering it if necessary. Raises RequirementInconclusive if that fails."""
         if family not in self._known:
             self._known[family] = self._load_or_gather(family, kind)
         return cast(F, self._known[family])
@@ -121,24 +116,24 @@ class FactCache:
         path, failure = self.file(family), self._folder / f"{family}.failed"
         with FileLock(self._folder / f".{family}.lock"):
             if path.exists():
-                known = read_facts(path, kind)
-                gc.freeze()  # it stays, as modules do: the collector would look through it again and again
-                return known
+                loaded = read_facts(path, kind)
+                gc.freeze()  # facts live until exit; spare the collector from scanning them repeatedly
+                return loaded
             if failure.exists():
                 raise RequirementInconclusive(json.loads(failure.read_text(encoding="utf-8")))
-            at_work = self._folder / f"{family}{GATHERING}"
-            at_work.touch()
+            marker = self._folder / f"{family}{GATHERING}"
+            marker.touch()
             try:
                 facts = self._gather(family)
             except RequirementInconclusive as error:
                 write_json(failure, str(error))
                 raise
             except Exception as error:
-                reason = f"facts about {family} could not be gathered: {str(error) or type(error).__name__}"
+                reason = f"cannot gather {family} facts: {str(error) or type(error).__name__}"
                 write_json(failure, reason)
                 raise RequirementInconclusive(reason) from error
             finally:
-                at_work.unlink()
+                marker.unlink()
             write_facts(path, facts)
             return cast(F, facts)
 
@@ -152,15 +147,14 @@ class FactCache:
 
 
 def cuts_of(facts: FactCache, *, nodes: bool = False) -> Cuts:
-    """See `find_cuts`; none where nobody could tell, so that things are waited for."""
+    """Return the partitions (see `find_partitions`), or none if reachability facts are unavailable."""
     with suppress(RequirementInconclusive):
         return find_cuts(facts.reachability, nodes=nodes)
     return Cuts()
 
 
 def insist_on_whole(facts: FactCache) -> None:
-    """Raise RequirementInconclusive where nothing passes between some regions, not even from node to node."""
+    """Raise RequirementInconclusive if two regions have neither pod nor node connectivity."""
     pairs = sorted(" and ".join(sorted(pair)) for pair in cuts_of(facts, nodes=True).pairs)
     if pairs:
-        between = ", nor between ".join(pairs)
-        raise RequirementInconclusive(f"not tried while nothing passes between {between}, not even from node to node")
+        raise RequirementInconclusive(f"not attempted: no pod or node connectivity between {'; '.join(pairs)}")

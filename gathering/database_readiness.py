@@ -24,81 +24,76 @@ if TYPE_CHECKING:
     from probes.runtime.mesh import Mesh
     from probes.runtime.probe_pods import ProbeSet
 
-WHOLE_WITHIN = timedelta(seconds=60)
-"""For a database that was started with its environment, and is not waited for by whoever does not need it."""
+REPLICATION_TIMEOUT = timedelta(seconds=60)
+"""Time allowed for a database that was started together with its environment."""
 
-STUCK_AFTER = timedelta(seconds=15)
-"""What has been missing for so long unchanged is not about to come: whatever is seen then is what there is to judge."""
+STALL_TIMEOUT = timedelta(seconds=15)
+"""If the status is unchanged for this long, stop waiting and judge the database as it is."""
 
-DOUBT_AFTER = timedelta(seconds=1)
-"""When something is missing for so long, it is asked whether it can come at all."""
+PARTITION_CHECK_DELAY = timedelta(seconds=1)
+"""Time to wait before checking whether a partition prevents replication."""
 
-LOOK_EVERY = 0.3
-"""Seconds between two looks at what is missing."""
+POLL_INTERVAL = 0.3
+"""Seconds between status polls."""
 
 SETTLED = "database.settled"
-"""In the folder of facts, once somebody has waited for the database: why it cannot be whole, or nothing."""
+"""The file in facts/ that caches the result of `settle`."""
 
 
-def await_whole(database: Database, hopeless: Callable[[], bool] = lambda: False) -> str:
-    """Wait until the database is whole, or does not come any nearer; what is missing in the end, "" for nothing.
+def await_whole(database: Database, should_abort: Callable[[], bool] = lambda: False) -> str:
+    """Wait until the database is fully replicated or stalls. Return what is still missing, or "".
 
     Args:
-        database: what is waited for.
-        hopeless: whether it cannot become whole. Asked only when it has been waited for a while.
+        database: the database to poll.
+        should_abort: returns True if waiting is futile. Not called before PARTITION_CHECK_DELAY.
     """
-    began = time.monotonic()
-    missing, since = "", began
+    start = time.monotonic()
+    missing, since = "", start
 
-    def over(state: RetryCallState) -> bool:
+    def should_stop(state: RetryCallState) -> bool:
         nonlocal missing, since
-        now, told = time.monotonic(), state.outcome.result() if state.outcome else ""
-        if told != missing:
-            missing, since = told, now
-        if now - began >= WHOLE_WITHIN.total_seconds() or now - since >= STUCK_AFTER.total_seconds():
+        now, status = time.monotonic(), state.outcome.result() if state.outcome else ""
+        if status != missing:
+            missing, since = status, now
+        if now - start >= REPLICATION_TIMEOUT.total_seconds() or now - since >= STALL_TIMEOUT.total_seconds():
             return True
-        return now - began >= DOUBT_AFTER.total_seconds() and hopeless()
+        return now - start >= PARTITION_CHECK_DELAY.total_seconds() and should_abort()
 
     attempts = Retrying(
         retry=retry_if_result(bool),
-        wait=wait_fixed(LOOK_EVERY),
-        stop=over,
+        wait=wait_fixed(POLL_INTERVAL),
+        stop=should_stop,
         retry_error_callback=lambda _state: missing,
     )
     return str(attempts(database.whole))
 
 
-def settle(run: Run, mesh: Mesh, probe_set: ProbeSet, cuts: Callable[[], Cuts]) -> str:
-    """Wait for the database of a fleet that has one, once per run: whoever comes later need not wait again.
-
-    Args:
-        run: whose processes share what came of it.
-        mesh: the clusters.
-        probe_set: where the database is reached from.
-        cuts: tells which regions' pods do not reach each other.
+def settle(run: Run, mesh: Mesh, probe_set: ProbeSet, partitions: Callable[[], Cuts]) -> str:
+    """Wait for the fleet's database, if it has one. All processes of a run share one wait and its result.
 
     Returns:
-        why it cannot be whole; "" when nothing speaks against that, even if it is not.
+        The reason if a network partition prevents full replication; otherwise "", even if the database is degraded.
     """
     if Capability.DATABASE not in mesh.fleet.capabilities:
         return ""
     from probes.database.factory import open_database
 
-    told = run.facts / SETTLED
+    result_file = run.facts / SETTLED
     with FileLock(run.facts / f".{SETTLED}.lock"):
-        if not told.exists():
+        if not result_file.exists():
             with closing(open_database(mesh, probe_set)) as database:
-                write_json(told, _wait(database, [region.name for region in mesh.fleet.plan.regions], cuts))
-        return str(json.loads(told.read_text(encoding="utf-8")))
+                write_json(
+                    result_file, _wait(database, [region.name for region in mesh.fleet.plan.regions], partitions)
+                )
+        return str(json.loads(result_file.read_text(encoding="utf-8")))
 
 
-def _wait(database: Database, regions: Sequence[str], cuts: Callable[[], Cuts]) -> str:
-    """Wait until it is whole, does not come any nearer, or cannot be; why it cannot."""
-    parts = cache(lambda: cuts().parts(regions))
-    missing = await_whole(database, lambda: len(parts()) > 1)
-    if not missing or len(parts()) == 1:
+def _wait(database: Database, regions: Sequence[str], partitions: Callable[[], Cuts]) -> str:
+    components = cache(lambda: partitions().parts(regions))
+    missing = await_whole(database, lambda: len(components()) > 1)
+    if not missing or len(components()) == 1:
         return ""
     return (
-        f"the mesh is in {len(parts())} parts that nothing passes between ({'; '.join(map(listed, parts()))}), "
-        f"so that its database cannot be whole: {missing}"
+        f"the mesh is split into {len(components())} partitions ({'; '.join(map(listed, components()))}), "
+        f"so the database cannot be fully replicated: {missing}"
     )

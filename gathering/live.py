@@ -1,4 +1,4 @@
-"""A live environment as the source of facts: bring it up, deploy the probe pods, observe, and clean up."""
+"""Gather facts from a live environment: set it up, deploy the probe pods, run the observers and clean up."""
 
 from __future__ import annotations
 
@@ -35,17 +35,15 @@ if TYPE_CHECKING:
     from provision.environment.model import Environment
 
 READY_WITHIN = timedelta(seconds=90)
-"""How long an environment may take to become what its plan says; a lab needs seconds."""
 
 DATABASE_FAMILIES = frozenset({"database", "tls", "workloads"})
-"""Families that show a database as it is, which may have been started a moment ago."""
+"""Families that must wait for a newly started database."""
 
 LOOK_AGAIN = timedelta(milliseconds=100)
-"""How often nodes that are just starting are looked at."""
 
 
 class LiveSource:
-    """An environment that a provider brings up or attaches to, with probe pods placed in it."""
+    """A source of facts backed by running clusters and probe pods."""
 
     live = True
 
@@ -69,41 +67,41 @@ class LiveSource:
 
     @cached_property
     def provider(self) -> Provider:
-        """Who brings this environment up."""
+        """The provider of the environment."""
         return provider_for(self._described)
 
     def open(self, run: Run, progress: Progress) -> Fleet:
-        """Bring the environment up, and place the probes while its last parts become ready."""
+        """Set up the environment, and deploy the probe pods while waiting for it to become ready."""
         folder = run.folder / "environment"
         folder.mkdir(mode=0o700, exist_ok=True)
-        meanwhile = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meanwhile")
+        executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="readiness")
         try:
-            described = self._described
+            config = self._described
             needs = frozenset[Capability]().union(*(check.needs for check in read_selection(run)))
             if Capability.DATABASE_WORKLOAD in needs:  # a provider that deploys the database also provides the login
                 needs |= {Capability.DATABASE}
             if self._keep:
-                described = self.provider.lasting(described, progress=progress, needs=needs)
-            fleet = self.provider.up(described, folder=folder, progress=progress, needs=needs)
+                config = self.provider.lasting(config, progress=progress, needs=needs)
+            fleet = self.provider.up(config, folder=folder, progress=progress, needs=needs)
             self._undo.append(lambda: self.provider.down(fleet))
             journal = journal_of(fleet)
             self._heal = journal.heal_abandoned
-            journal.heal()  # whatever an earlier run left broken would be found broken by every check
+            journal.heal()  # an outage left by an earlier run would fail every check
             if self._disruption is not None:
                 fleet = allow_disruption(fleet, self._disruption)
-            ready = meanwhile.submit(self.provider.wait_ready, fleet, READY_WITHIN)
+            ready = executor.submit(self.provider.wait_ready, fleet, READY_WITHIN)
             self._place_probes(run, fleet, progress, environment_ready=ready)
             progress.stage("routes and sessions")
             ready.result()
         finally:
-            meanwhile.shutdown(wait=False, cancel_futures=True)  # nobody who presses Ctrl-C waits for readiness
+            executor.shutdown(wait=False, cancel_futures=True)  # do not block Ctrl-C on readiness
         return fleet
 
     def close(self, run: Run) -> None:
-        """Remove the probes and take the environment down, last made first; everything is tried."""
+        """Undo the setup in reverse order. Every step is attempted, then the first error is raised."""
         undo, self._undo = ([], []) if self._keep else (self._undo, [])
         errors = []
-        # Healed first, and whatever is kept: the outage of a worker that died is still there.
+        # Heal first, even with --keep: a crashed worker may have left an outage in effect.
         for step in (self._heal, *reversed(undo)):
             try:
                 step()
@@ -117,16 +115,16 @@ class LiveSource:
         if errors:
             raise errors[0]
 
-    def settle(self, family: str, run: Run, fleet: Fleet, cuts: Callable[[], Cuts]) -> None:
-        """Wait for the database; one that cannot be whole is not asked, since each question would wait in vain."""
+    def settle(self, family: str, run: Run, fleet: Fleet, partitions: Callable[[], Cuts]) -> None:
+        """Wait for the database. A partitioned database is not queried, because every query would time out."""
         if family not in DATABASE_FAMILIES:
             return
-        why = database_readiness.settle(run, self.mesh(run, fleet), self.probe_set(run), cuts)
-        if why and family == "database":
-            raise RequirementInconclusive(why)
+        reason = database_readiness.settle(run, self.mesh(run, fleet), self.probe_set(run), partitions)
+        if reason and family == "database":
+            raise RequirementInconclusive(reason)
 
     def observe(self, family: str, run: Run, fleet: Fleet) -> object:
-        """Ask the provider about networks and the probes about everything else."""
+        """Gather one family: `networks` from the provider, all others from their observers."""
         if family == "networks":
             return self.provider.networks(fleet)
         from probes.observers import observe
@@ -135,7 +133,7 @@ class LiveSource:
         return facts
 
     def mesh(self, run: Run, fleet: Fleet) -> Mesh:
-        """Access to the clusters, for this process."""
+        """Return this process's cluster clients."""
         if self._mesh is None:
             from probes.runtime.mesh import Mesh
 
@@ -144,12 +142,12 @@ class LiveSource:
         return self._mesh
 
     def _networks(self, run: Run, fleet: Fleet) -> Networks:
-        """What the cloud says of the networks: as this run has it on file, else asked for now."""
-        known = facts_file(run.facts, "networks")
-        return read_facts(known, Networks) if known.exists() else self.provider.networks(fleet)
+        """Return the VPC facts from the run folder, or else from the provider."""
+        path = facts_file(run.facts, "networks")
+        return read_facts(path, Networks) if path.exists() else self.provider.networks(fleet)
 
     def probe_set(self, run: Run) -> ProbeSet:
-        """The probe pods that the controller placed."""
+        """Return the probe pods that the controller deployed."""
         return from_json(ProbeSet, run.probes.read_text(encoding="utf-8"))
 
     def _place_probes(self, run: Run, fleet: Fleet, progress: Progress, environment_ready: Future[None]) -> None:
@@ -158,32 +156,32 @@ class LiveSource:
 
         try:
             mesh = self.mesh(run, fleet)
-            progress.stage("rights of the verifier")
+            progress.stage("RBAC permissions")
             preflight.check(mesh)
             deploy.sweep(mesh)
             progress.stage("nodes")
             wait_for_nodes(mesh, environment_ready)
             progress.stage("probe pods")
             journal = journal_probes(fleet, deploy.run_label(run.id))
-            placed = deploy.place(mesh, fleet.probes_per_node)
+            deployed = deploy.place(mesh, fleet.probes_per_node)
 
             def remove() -> None:
-                deploy.remove(mesh, placed)
+                deploy.remove(mesh, deployed)
                 with suppress(OSError):
                     journal.path.unlink()
 
             self._undo.append(remove)
-            write_text(run.probes, to_json(deploy.wait_ready(mesh, placed)))
+            write_text(run.probes, to_json(deploy.wait_ready(mesh, deployed)))
         except ProbeError as error:
-            # An environment that has ended explains why its clusters no longer answer.
-            ended = environment_ready.exception() if environment_ready.done() else None
-            raise ended or ProvisionError(str(error), where=self.environment) from error
+            # If the environment itself failed, report that instead of the resulting API error.
+            environment_error = environment_ready.exception() if environment_ready.done() else None
+            raise environment_error or ProvisionError(str(error), where=self.environment) from error
 
 
 def journal_probes(fleet: Fleet, run: str) -> Journal:
     """Delete the probe pods of killed runs, and record this run so that `heal` or the next run can do the same.
 
-    Neither is a reason to stop: probe pods also expire, and a run must work with a read-only home directory.
+    Errors are ignored: probe pods also expire, and a run must work with a read-only home directory.
     """
     for earlier in run_journals(fleet):
         with suppress(OutageError):
@@ -196,16 +194,16 @@ def journal_probes(fleet: Fleet, run: str) -> Journal:
 
 
 def wait_for_nodes(mesh: Mesh, environment_ready: Future[None]) -> None:
-    """Wait until every planned node is Ready, or the environment is said to be ready without it."""
+    """Wait until every planned node is Ready or the provider's readiness wait has ended."""
     from probes.runtime.deploy import is_ready
 
     def nodes_ready() -> bool:
-        listed = mesh.each_region(lambda cluster: cluster.items("/api/v1/nodes"))
-        counts = {region: sum(map(is_ready, nodes)) for region, nodes in listed if isinstance(nodes, list)}
+        nodes_by_region = mesh.each_region(lambda cluster: cluster.items("/api/v1/nodes"))
+        counts = {region: sum(map(is_ready, nodes)) for region, nodes in nodes_by_region if isinstance(nodes, list)}
         return all(counts.get(region.name, 0) >= region.node_count for region in mesh.fleet.plan.regions)
 
     wait = Retrying(
-        retry=retry_if_result(lambda there: not there),
+        retry=retry_if_result(lambda ready: not ready),
         wait=wait_fixed(LOOK_AGAIN),
     )
     wait(lambda: environment_ready.done() or nodes_ready())

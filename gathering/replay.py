@@ -24,14 +24,14 @@ class RecordingError(Exception):
 
 
 class Recording:
-    """The facts of an earlier run, kept by ``--record``; nothing is up and nothing can be reached."""
+    """A source of facts backed by the files of an earlier run. It contacts no cluster."""
 
     live = False
 
     def __init__(self, folder: Path) -> None:
         fleet = folder / "fleet.json"
         if not fleet.is_file():
-            raise RecordingError(f"--replay {folder}: no recording there (it would hold fleet.json and facts/)")
+            raise RecordingError(f"--replay {folder}: not a recording (expected fleet.json and facts/)")
         self._folder = folder
         try:
             self.provenance = Provenance(folder, verify_manifest(folder))
@@ -49,31 +49,31 @@ class Recording:
         self.title = f"{self.environment} ({self.provenance.label})"
 
     def open(self, run: Run, progress: Progress) -> Fleet:
-        """Copy the recorded facts into the run's folder, where every process looks for them."""
+        """Copy the recorded facts into the run folder, where the fact cache reads them."""
         shutil.copytree(self._folder / "facts", run.facts, dirs_exist_ok=True)
         return self._fleet
 
     def close(self, run: Run) -> None:
-        """Nothing was opened."""
+        """Do nothing: a recording holds no resources."""
 
     def settle(self, family: str, run: Run, fleet: Fleet, cuts: Callable[[], Cuts]) -> None:
-        """Nothing changes in a recording."""
+        """Do nothing: a recording is static."""
 
     def observe(self, family: str, run: Run, fleet: Fleet) -> object:
-        """Say that the recording lacks this family."""
-        raise RequirementInconclusive(f"the recording {self._folder} has no facts about {family}")
+        """Raise RequirementInconclusive: this is only called for a family that was not recorded."""
+        raise RequirementInconclusive(f"the recording {self._folder} has no {family} facts")
 
 
 def record(run: Run, fleet: Fleet, folder: Path) -> None:
-    """Keep the facts of a run for ``--replay``. How the clusters were reached is left out: it means nothing later."""
+    """Save the facts of a run for ``--replay``, without cluster and database access details."""
     folder.mkdir(parents=True, exist_ok=True)
     handles = tuple(replace(handle, kubeconfig="", context=handle.region) for handle in fleet.clusters)
-    kept = replace(fleet, clusters=handles, state_dir=None, outposts=(), database=None)
-    write_text(folder / "fleet.json", to_json(kept))
+    sanitized = replace(fleet, clusters=handles, state_dir=None, outposts=(), database=None)
+    write_text(folder / "fleet.json", to_json(sanitized))
     (folder / "facts").mkdir(exist_ok=True)
     for pattern in RECORDED:
-        for earlier in (folder / "facts").glob(pattern):  # they would pass for what this run could not gather
-            earlier.unlink()
+        for stale in (folder / "facts").glob(pattern):  # stale files would mask families missing from this run
+            stale.unlink()
         for facts in run.facts.glob(pattern):
             shutil.copy(facts, folder / "facts" / facts.name)
 

@@ -12,12 +12,12 @@ from storage.run_folder import Run
 
 
 class Source(Protocol):
-    """Where the facts of a run come from. The controller opens and closes it; every process may observe.
+    """A source of facts. The controller opens and closes it; any process may call `observe`.
 
     Attributes:
-        environment: the environment's name.
-        title: a few words for the header of the report.
-        live: whether checks can reach into the environment, beyond the facts.
+        environment: the environment name.
+        title: a short description for the session header.
+        live: whether checks can access the clusters.
     """
 
     environment: str
@@ -25,23 +25,17 @@ class Source(Protocol):
     live: bool
 
     def open(self, run: Run, progress: Progress) -> Fleet:
-        """Make the environment ready to be observed. Raises ProvisionError; `close` is called even then."""
+        """Set up the environment. Raises ProvisionError; `close` is called even then."""
 
     def close(self, run: Run) -> None:
-        """Take away what `open` made, however far it came. Safe to call twice."""
+        """Undo `open`, even if it failed midway. Idempotent."""
 
-    def settle(self, family: str, run: Run, fleet: Fleet, cuts: Callable[[], Cuts]) -> None:
-        """Wait until what a family shows has settled, before it is gathered.
-
-        Args:
-            family: its name.
-            run: the run that gathers it.
-            fleet: the environment.
-            cuts: tells which regions' pods do not reach each other.
+    def settle(self, family: str, run: Run, fleet: Fleet, partitions: Callable[[], Cuts]) -> None:
+        """Wait until the state that a family describes is stable.
 
         Raises:
-            RequirementInconclusive: it cannot settle, and would show nothing.
+            RequirementInconclusive: a network partition makes gathering the family futile.
         """
 
     def observe(self, family: str, run: Run, fleet: Fleet) -> object:
-        """Gather one family of facts, now."""
+        """Gather one fact family, bypassing the cache."""

@@ -10,7 +10,7 @@ from provision.steps import ProgressLog
 
 
 def load_pipeline(file: str) -> Pipeline:
-    """Raises ProvisionError if the file is invalid or its provider has nothing to provision."""
+    """Load the pipeline. Raises ProvisionError if the file is invalid or its provider has nothing to provision."""
     path = Path(file).expanduser()
     if not path.suffix and not path.is_file():
         raise ProvisionError("no such environment file", where=file, remedy="for a lab, see `meshproof lab --help`")
@@ -18,11 +18,11 @@ def load_pipeline(file: str) -> Pipeline:
 
 
 def kubeconfig(pipeline: Pipeline) -> str:
-    """A value for $KUBECONFIG."""
+    """Return the value for $KUBECONFIG."""
     paths = (pipeline.state.kubeconfig(region.name) for region in pipeline.plan.regions)
     return os.pathsep.join(str(path) for path in paths if path.exists())
 
 
 def node_addresses(pipeline: Pipeline) -> dict[str, str]:
-    """The private and the SSH address of each node, by REGION/NAME."""
+    """Return the private and SSH addresses of each node, by REGION/NAME."""
     return {f"{n.region}/{n.name}": f"{n.private_address:<16} {n.address}" for n in pipeline.state.read_nodes()}

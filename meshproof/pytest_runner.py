@@ -26,7 +26,7 @@ REPORT_OPTIONS = (
 
 
 def exec_pytest(options: Mapping[str, str | bool | tuple[str, ...] | None], arguments: Sequence[str]) -> NoReturn:
-    """Replace this process with pytest, which so keeps the working directory, receives signals and sets the exit code.
+    """Replace this process with pytest, so that it receives signals directly and sets the exit code.
 
     Args:
         options: values of long options, by click's parameter name.

@@ -1,1 +1,1 @@
-"""Instruments: the agent that runs in pods, its client, and the observers that turn answers into facts."""
+"""Data collection: the agent that runs in probe pods, its client, and the observers that produce facts."""

@@ -1,4 +1,4 @@
-"""Amounts as Kubernetes writes them: "2", "500m", "1.5Gi", "3e9"."""
+"""Parse Kubernetes resource quantities such as "2", "500m", "1.5Gi" and "3e9"."""
 
 from __future__ import annotations
 
@@ -17,11 +17,7 @@ _QUANTITY = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+))(?:[eE]([+-]?\d+)|([numkKMGTP
 
 
 def parse_quantity(text: str | int | float) -> Fraction:
-    """The number that a quantity stands for, exactly; YAML may have made a number of it already.
-
-    Raises:
-        ValueError: it is none.
-    """
+    """Return the exact value of a quantity in base units. Raises ValueError if it is invalid."""
     match = _QUANTITY.fullmatch(str(text).strip())
     if match is None or (match[3] or "") not in _SUFFIXES:
         raise ValueError(f"not a quantity: {text!r}")

@@ -1,4 +1,4 @@
-"""What Allure is told: where results go, what each check is about and saw, and what the run came to."""
+"""Add requirement labels, verdicts, attachments and the run overview to Allure results."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def labels_of(requirement: Requirement, environment: str) -> tuple[Any, ...]:
-    """The marks that file a check under its area and requirement."""
+    """Return the pytest marks that group a check by area and requirement in Allure."""
     return (
         allure.label("requirement", requirement.id),
         allure.label("environment", environment),
@@ -36,37 +36,37 @@ def attach_file(path: Path, media_type: str) -> None:
     allure.attach.file(str(path), name=path.name, attachment_type=media_type, extension=path.suffix.lstrip("."))
 
 
-def describe_check(promise: str, conclusion: Conclusion) -> None:
-    """Put the verdict on the page of the check that is running: "passed" alone tells an auditor nothing."""
-    told = (
-        ("Verdict", conclusion.verdict.value),
-        ("Expected", conclusion.expected),
-        ("Observed", conclusion.reason),
-        *(("Remark", warning) for warning in conclusion.warnings),
-        ("Evidence", ", ".join(record.path for record in conclusion.evidence)),
+def describe_check(description: str, result: Conclusion) -> None:
+    """Set the running check's Allure description to its verdict, observations and evidence."""
+    fields = (
+        ("Verdict", result.verdict.value),
+        ("Expected", result.expected),
+        ("Observed", result.reason),
+        *(("Remark", warning) for warning in result.warnings),
+        ("Evidence", ", ".join(record.path for record in result.evidence)),
     )
-    paragraphs = (escape(promise), *(f"<b>{name}:</b> {escape(redact(text))}" for name, text in told if text))
+    paragraphs = (escape(description), *(f"<b>{name}:</b> {escape(redact(text))}" for name, text in fields if text))
     allure.dynamic.description_html("".join(f"<p>{paragraph}</p>" for paragraph in paragraphs if paragraph))
 
 
 def describe_run(results: Path, fleet: Fleet | None, report: dict[str, Any]) -> None:
-    """Tell Allure's overview what came of the run, what is wrong, and what was verified.
+    """Write environment.properties, which Allure shows on its overview page.
 
     Args:
-        results: Allure's folder.
-        fleet: None when the environment did not come up.
-        report: as in compliance.json. Its counts come first: Allure's own know no check whose worker died.
+        results: the Allure results directory.
+        fleet: None if environment setup failed.
+        report: the content of compliance.json. Its counts are included because Allure's omit crashed checks.
     """
-    told = {"result": report["summary"]}
-    told |= {f"waiver.{n}": WAIVER_LINE.format(**waiver) for n, waiver in enumerate(report["waivers"], start=1)}
-    told |= {f"requirements.{verdict}": number for verdict, number in report["counts"].items()}
+    properties = {"result": report["summary"]}
+    properties |= {f"waiver.{n}": WAIVER_LINE.format(**waiver) for n, waiver in enumerate(report["waivers"], start=1)}
+    properties |= {f"requirements.{verdict}": number for verdict, number in report["counts"].items()}
     if cause := report["root_cause"]:
-        told["root-cause"] = f"{cause['requirement']} (layer: {cause['layer']}): {cause['observed']}"
-        told["root-cause.likely"] = cause["text"]
-        told["root-cause.remedy"] = cause["remedy"]
+        properties["root-cause"] = f"{cause['requirement']} (layer: {cause['layer']}): {cause['observed']}"
+        properties["root-cause.likely"] = cause["text"]
+        properties["root-cause.remedy"] = cause["remedy"]
     for number, contradiction in enumerate(report["contradictions"], start=1):
-        told[f"contradiction.{number}"] = "{subject}: {control}, but {data}".format(**contradiction)
-    stand_ins = {f"stand-in.{part}": what for part, what in fleet.stand_ins} if fleet else {}
-    told |= report["environment"] | stand_ins
-    lines = [f"{key}={' '.join(str(value).split())}" for key, value in told.items() if value]
+        properties[f"contradiction.{number}"] = "{subject}: {control}, but {data}".format(**contradiction)
+    stand_ins = {f"stand-in.{component}": substitute for component, substitute in fleet.stand_ins} if fleet else {}
+    properties |= report["environment"] | stand_ins
+    lines = [f"{key}={' '.join(str(value).split())}" for key, value in properties.items() if value]
     write_text(results / "environment.properties", "\n".join(lines) + "\n")

@@ -34,8 +34,8 @@ class Report:
 
     Attributes:
         environment: the environment's name.
-        fleet: None if the environment did not come up.
-        problem: why the environment could not be brought up or taken down.
+        fleet: None if environment setup failed.
+        problem: the environment setup or teardown error.
         replay: the origin of the facts; None for a live run.
     """
 
@@ -55,7 +55,7 @@ class Report:
 
     @cached_property
     def contradictions(self) -> tuple[Contradiction, ...]:
-        """Disagreements between control plane and data path; only looked for if a requirement is violated."""
+        """Disagreements between control plane and data path; computed only if a requirement is violated."""
         return contradictions_of(self.run, self.fleet) if self.gate.ledger.having(Outcome.VIOLATED) else ()
 
 
@@ -124,9 +124,8 @@ def _environment(name: str, fleet: Fleet | None, facts: Path) -> dict[str, str |
 
 
 def _database_version(facts: Path) -> str | None:
-    """What the database said that it is, if it was asked."""
-    told = facts_file(facts, "database")
-    return json.loads(told.read_bytes())["version"] or None if told.exists() else None
+    path = facts_file(facts, "database")
+    return json.loads(path.read_bytes())["version"] or None if path.exists() else None
 
 
 def _row(row: Row, gate: Gate, plan: Sequence[EvidenceRecord]) -> dict[str, Any]:
@@ -156,12 +155,12 @@ def _row(row: Row, gate: Gate, plan: Sequence[EvidenceRecord]) -> dict[str, Any]
 
 
 def _commit(root: Path) -> str | None:
-    """The commit of the suites, with "-dirty" behind it where files differ from it."""
+    """Return the Git commit of the suites, suffixed with "-dirty" if there are local changes."""
     if not (root / ".git").exists():  # an installed wheel may be inside an unrelated repository
         return None
     command = ["git", "describe", "--always", "--abbrev=40", "--exclude=*", "--dirty"]
     try:
-        found = subprocess.run(command, cwd=root, capture_output=True, text=True, timeout=5, check=True)
+        process = subprocess.run(command, cwd=root, capture_output=True, text=True, timeout=5, check=True)
     except (OSError, subprocess.SubprocessError):
         return None
-    return found.stdout.strip()
+    return process.stdout.strip()

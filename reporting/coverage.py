@@ -1,4 +1,4 @@
-"""The ledger: every requirement of the catalogue with what this run can say about it. No input, no output."""
+"""Aggregate the results of the checks into one verdict per requirement, and link violations to their causes."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from storage.selection import SelectedCheck
 
 @dataclass(frozen=True)
 class Row:
-    """One requirement and what this run says about it: the worst of its checks that apply.
+    """The result of one requirement: the worst outcome among its applicable checks.
 
     Attributes:
-        checks: of each check the worst of its phases, with the time of all.
-        follows_from: violated requirements that may be why this one is violated or undecided, lowest layer first.
-        opt_in: it was not tested only because an optional feature is off.
+        checks: the worst phase of each check, with the total duration of its phases.
+        follows_from: violated requirements that can explain this result, lowest layer first.
+        opt_in: not tested only because an optional feature is off.
     """
 
     requirement: Requirement
@@ -34,18 +34,18 @@ class Row:
     opt_in: bool = False
 
     @property
-    def telling(self) -> Conclusion | None:
+    def deciding_check(self) -> Conclusion | None:
         """The check that decided the verdict."""
         return next((check for check in self.checks if check.verdict is self.verdict), None)
 
     @property
     def rank(self) -> int:
-        """How many others may be why: what stands for itself comes first."""
+        """The number of possible causes, as a sort key that puts independent violations first."""
         return len(self.follows_from)
 
     @property
     def evidence(self) -> tuple[EvidenceRecord, ...]:
-        """All files that its checks rest on, each once."""
+        """The distinct evidence files of its checks."""
         return tuple(dict.fromkeys(record for check in self.checks for record in check.evidence))
 
     @property
@@ -55,30 +55,29 @@ class Row:
 
     @property
     def remarks(self) -> tuple[str, ...]:
-        """What the checks said beside the verdict, each once."""
+        """The distinct warnings of its checks."""
         return tuple(dict.fromkeys(warning for check in self.checks for warning in check.warnings))
 
 
 @dataclass(frozen=True)
 class Ledger:
-    """All rows, in catalogue order."""
+    """The results of all requirements, in catalogue order."""
 
     rows: tuple[Row, ...]
     root_cause: RootCause | None = None
-    """The violation to mend first."""
 
     @property
     def counts(self) -> dict[str, int]:
-        """Rows per verdict, every verdict named."""
+        """The number of requirements per outcome, including zeros."""
         counted = Counter(row.verdict for row in self.rows)
         return {outcome.value: counted[outcome] for outcome in Outcome}
 
     def having(self, verdict: Outcome) -> tuple[Row, ...]:
-        """The rows with that verdict."""
+        """Return the results with this outcome."""
         return tuple(row for row in self.rows if row.verdict is verdict)
 
     def row(self, requirement: str) -> Row:
-        """The row of that requirement. Raises KeyError when there is none."""
+        """Return the result of a requirement. Raises KeyError if the id is unknown."""
         for row in self.rows:
             if row.requirement.id == requirement:
                 return row
@@ -88,7 +87,7 @@ class Ledger:
 def settle(
     catalogue: Catalogue,
     selected: Sequence[SelectedCheck],
-    conclusions: Sequence[Conclusion],
+    phase_results: Sequence[Conclusion],
     *,
     lost: Mapping[str, str],
     fleet: Fleet | None,
@@ -97,26 +96,26 @@ def settle(
     deselected: Sequence[SelectedCheck] = (),
     nodes: Collection[str] = (),
 ) -> Ledger:
-    """Join what was to run with what was heard of it.
+    """Combine the selected checks and their results into one result per requirement.
 
     Args:
         catalogue: all requirements.
-        selected: the checks that were to run.
-        conclusions: what their phases said.
-        lost: checks that never came to an end, and why ("worker gw0 crashed").
-        fleet: the environment; None when it was not up.
-        narrowed: the command line asked for a part of the suites only.
-        problem: why the whole run came to nothing, if it did.
-        deselected: the checks that the command line left out.
-        nodes: names of the nodes whose faults concern their own paths only.
+        selected: the checks that were scheduled.
+        phase_results: the results of their setup, call and teardown phases.
+        lost: error messages of unfinished checks, by node id ("worker gw0 crashed").
+        fleet: None if environment setup failed.
+        narrowed: the command line selected only some of the checks.
+        problem: the environment setup or teardown error.
+        deselected: the checks that the command line excluded.
+        nodes: the names of the nodes that are not route reflectors.
     """
-    heard: dict[str, list[Conclusion]] = {}
-    for conclusion in conclusions:
-        heard.setdefault(conclusion.nodeid, []).append(conclusion)
+    phases_by_check: dict[str, list[Conclusion]] = {}
+    for phase in phase_results:
+        phases_by_check.setdefault(phase.nodeid, []).append(phase)
     results: dict[str, list[Conclusion]] = {}
     for check in selected:
         if check.requirement is not None:
-            phases = heard.get(check.nodeid, [])
+            phases = phases_by_check.get(check.nodeid, [])
             result = _result(check.nodeid, check.requirement, phases, lost.get(check.nodeid), problem)
             results.setdefault(check.requirement, []).append(result)
     supplementary = {check.nodeid for check in selected if check.supplementary}
@@ -139,7 +138,7 @@ def settle(
 
 
 def by_area(rows: Sequence[Row]) -> list[tuple[str, list[Row]]]:
-    """The rows in groups, by area, as "NET-ADDR Addressing plan"."""
+    """Group consecutive results under area headings such as "NET-ADDR Addressing plan"."""
     grouped = groupby(rows, key=lambda row: f"{row.requirement.area} {row.requirement.area_name}")
     return [(area, list(group)) for area, group in grouped]
 
@@ -152,14 +151,14 @@ def _result(
     if not phases:
         reason = problem or "the run ended before this check"
         return Conclusion(nodeid, requirement, "setup", Outcome.INCONCLUSIVE, reason, 0.0)
-    telling = max(phases, key=lambda conclusion: conclusion.verdict.rank)
-    return replace(telling, seconds=round(sum(conclusion.seconds for conclusion in phases), 3))
+    deciding_check = max(phases, key=lambda phase: phase.verdict.rank)
+    return replace(deciding_check, seconds=round(sum(phase.seconds for phase in phases), 3))
 
 
 def _row(
     requirement: Requirement, checks: tuple[Conclusion, ...], supplementary: Container[str], *, partial: bool
 ) -> Row:
-    """The row of a requirement whose checks ran. `partial` says that one which applies was deselected."""
+    """Combine a requirement's checks. `partial` means that an applicable check was deselected."""
     deciding = [check for check in checks if not (check.opt_in and check.nodeid in supplementary)] or list(checks)
     verdict = worst(check.verdict for check in deciding)
     if verdict in (Outcome.MET, Outcome.WAIVED, Outcome.NOT_APPLICABLE) and partial:
@@ -172,7 +171,6 @@ def _row(
 
 
 def _unchecked(requirement: Requirement, fleet: Fleet | None, *, narrowed: bool) -> Row:
-    """The row of a requirement none of whose checks was selected."""
     if reason := _inapplicable(requirement, fleet):
         return Row(requirement, Outcome.NOT_APPLICABLE, reason)
     return Row(requirement, Outcome.NOT_COVERED, "not selected in this run" if narrowed else "no check covers it")
@@ -184,10 +182,10 @@ def _inapplicable(requirement: Requirement, fleet: Fleet | None, needs: Iterable
 
 
 def _as_violation(row: Row, regions: Sequence[str], nodes: Collection[str]) -> Violation:
-    telling = row.telling
-    if telling is None:
+    deciding_check = row.deciding_check
+    if deciding_check is None:
         return Violation(row.requirement)
-    return locate(row.requirement, telling.layer, telling.subjects, regions, nodes)
+    return locate(row.requirement, deciding_check.layer, deciding_check.subjects, regions, nodes)
 
 
 def _explained(row: Row, violated: Sequence[Violation], regions: Sequence[str], nodes: Collection[str]) -> Row:

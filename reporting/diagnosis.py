@@ -1,4 +1,4 @@
-"""What a run found out, in the order in which a person needs it: what to fix first, then where things disagree."""
+"""Load a run's facts and build the root cause and contradiction sections of its reports."""
 
 from __future__ import annotations
 
@@ -26,17 +26,14 @@ F = TypeVar("F")
 
 
 def contradictions_of(run: Run, fleet: Fleet | None) -> tuple[Contradiction, ...]:
-    """Where control plane and data path, or policy and packets, disagree, by the facts of the run.
-
-    Facts that were not gathered, or cannot be read, are no reason to say anything.
-    """
+    """Return control plane and policy state that contradicts the probes. Missing or unreadable facts are ignored."""
     if fleet is None:
         return ()
     return (*_of_paths(run, fleet), *_of_policy(run, fleet))
 
 
 def leaf_nodes(run: Run, fleet: Fleet | None) -> frozenset[str]:
-    """The names of the nodes that reflect no routes; none if the run has no inventory."""
+    """Return the names of the nodes that are not route reflectors; empty if the run has no inventory."""
     if fleet is None:
         return frozenset()
     nodes = planned_nodes(fleet.plan, _read(run, "inventory", Inventory((), (), ())))
@@ -64,34 +61,34 @@ def _of_policy(run: Run, fleet: Fleet) -> tuple[Contradiction, ...]:
     try:
         return find_disagreements(fleet.plan, policies, enforcement)
     except (ValueError, TypeError, LookupError):
-        return ()  # objects that no engine would take: NET-POL-022 tells, and the report must be written
+        return ()  # NET-POL-022 reports invalid policy objects; the report must still be written
 
 
 def _gathered(run: Run, *families: str) -> bool:
     return all(facts_file(run.facts, family).exists() for family in families)
 
 
-def _read(run: Run, family: str, nothing: F) -> F:
+def _read(run: Run, family: str, default: F) -> F:
     try:
-        return read_facts(facts_file(run.facts, family), type(nothing))
+        return read_facts(facts_file(run.facts, family), type(default))
     except (OSError, ValueError):
-        return nothing
+        return default
 
 
-def root_cause_data(ledger: Ledger) -> dict[str, Any] | None:
-    """The root cause as `compliance.json` holds it: what, where, why probably, and what to do."""
-    cause = ledger.root_cause
+def root_cause_data(results: Ledger) -> dict[str, Any] | None:
+    """Return the `root_cause` object of compliance.json."""
+    cause = results.root_cause
     if cause is None:
         return None
-    row = ledger.row(cause.requirement)
-    telling = row.telling
+    row = results.row(cause.requirement)
+    check = row.deciding_check
     return {
         "layer": cause.layer.value,
         "requirement": cause.requirement,
-        "text": (telling.cause if telling else "") or row.reason,
+        "text": (check.cause if check else "") or row.reason,
         "title": row.requirement.title,
         "observed": row.reason,
-        "where": list(telling.subjects) if telling else [],
-        "remedy": telling.remedy if telling else "",
+        "where": list(check.subjects) if check else [],
+        "remedy": check.remedy if check else "",
         "explains": list(cause.explains),
     }

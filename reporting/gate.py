@@ -43,7 +43,7 @@ class Gate:
     narrowed: bool = False
 
     def in_scope(self, row: Row) -> bool:
-        """Whether the run has to verify this requirement."""
+        """Return whether the run has to verify this requirement."""
         requirement = row.requirement
         if row.verdict is Outcome.NOT_APPLICABLE:
             return False
@@ -56,7 +56,7 @@ class Gate:
         return not self.narrowed if row.verdict is Outcome.NOT_COVERED else not row.opt_in
 
     def blocks(self, row: Row) -> bool:
-        """Whether this requirement fails the gate. A violation does so outside the scope too."""
+        """Return whether this requirement fails the gate. A violation does so outside the scope too."""
         unverified = row.verdict in (Outcome.INCONCLUSIVE, *_UNTESTED) and self.in_scope(row)
         return self._gates(row.requirement) and (unverified or row.verdict is Outcome.VIOLATED)
 
@@ -79,7 +79,7 @@ class Gate:
         return tuple(waiver for waiver in self.waivers if waiver.expiry < self.today)
 
     def status_of(self, waiver: Waiver) -> str:
-        """One of "expired", "applied" and "unused"."""
+        """Return "expired", "applied" or "unused"."""
         if waiver in self.expired:
             return "expired"
         applied = any(waiver in check.waivers for row in self.ledger.rows for check in row.checks)
@@ -111,7 +111,7 @@ class Gate:
         return EXIT_UNDECIDED if self.blocking or not self.verified else EXIT_MET
 
     def result(self, exit_code: int) -> str:
-        """FAILED for any exit code but 0; else PASSED if all that applies was decided, and INCOMPLETE if not."""
+        """Return FAILED for a nonzero exit code, INCOMPLETE if a requirement is undecided, and otherwise PASSED."""
         if exit_code != EXIT_MET:
             return "FAILED"
         return "INCOMPLETE" if any(map(self.ledger.having, (Outcome.INCONCLUSIVE, *_UNTESTED))) else "PASSED"

@@ -12,7 +12,7 @@ from reporting.gate import Gate
 from storage.evidence import EvidenceRecord
 
 EVIDENCE_FOLDER = "evidence"
-"""Where checks keep what only they saw, each in a folder of its own."""
+"""The directory with one subdirectory of evidence per check."""
 
 
 def render_markdown(data: dict[str, Any], gate: Gate, fleet: Fleet | None, problem: str | None) -> str:
@@ -28,12 +28,12 @@ def render_markdown(data: dict[str, Any], gate: Gate, fleet: Fleet | None, probl
     )
     environment.filters |= {"cell": _cell, "links": _links}
     return environment.get_template("compliance.md.j2").render(
-        **data, untested=gate.untested_in_scope, ledger=gate.ledger, fleet=fleet, areas=by_area, problem=problem
+        **data, untested=gate.untested_in_scope, results=gate.ledger, fleet=fleet, areas=by_area, problem=problem
     )
 
 
 def _links(records: Iterable[EvidenceRecord]) -> str:
-    """Links to files of the run's folder; where several are in a folder of evidence, one to that."""
+    """Format links to evidence files. Several files of one check become one link to its directory."""
     folders: dict[Path, list[Path]] = {}
     for record in records:
         path = Path(record.path)
@@ -47,5 +47,5 @@ def _links(records: Iterable[EvidenceRecord]) -> str:
 
 
 def _cell(text: object) -> str:
-    """Text as it may stand in a cell of a Markdown table."""
+    """Escape text for a Markdown table cell."""
     return " ".join(str(text).split()).replace("|", "\\|").replace("<", "&lt;")

@@ -1,4 +1,4 @@
-"""What a check concluded, in a form that crosses from a worker to the controller with its report."""
+"""The serializable result of a check, which xdist workers send to the controller."""
 
 from __future__ import annotations
 
@@ -12,17 +12,16 @@ from storage.evidence import EvidenceRecord
 
 @dataclass(frozen=True)
 class Conclusion:
-    """What one phase of a check says about its requirement.
+    """The result of one phase of a check.
 
     Attributes:
         phase: "setup", "call" or "teardown".
-        reason: what was observed, or what went wrong.
-        expected: the promise with its numbers; "" when the check did not come as far.
-        remedy: what to do about it, as far as the judge can tell.
-        subjects: what the findings speak of, each once.
-        layer: where the judge sees the trouble; None when the requirement alone says it.
-        opt_in: it was not tested only because an optional feature is off.
-        waivers: those that matched a violation.
+        reason: the observed state or the error.
+        expected: the required state; "" if the check produced no verdict.
+        subjects: the distinct subjects of the findings.
+        layer: the layer assigned by the judge; None means that of the requirement.
+        opt_in: not tested only because an optional feature is off.
+        waivers: the waivers that matched a violation.
     """
 
     nodeid: str

@@ -13,16 +13,11 @@ from reporting.diagnosis import root_cause_data
 from reporting.gate import WAIVER_LINE, Gate
 from storage.run_folder import instrument_retries
 
+# Limits for terminal output. compliance.json and the evidence files are complete.
 SHOWN_ROWS = 20
-"""How many rows of one verdict the terminal shows; compliance.md holds them all."""
-
 SHOWN_PLACES = 4
-"""How many of the places where the root cause shows are named; the evidence holds them all."""
-
 SHOWN_EFFECTS = 8
-
 SHOWN_FINDINGS = 8
-"""How many findings the text shows; the evidence holds them all."""
 
 
 class Terminal(Protocol):
@@ -33,35 +28,32 @@ class Terminal(Protocol):
 
 
 def print_summary(terminal: Terminal, report: Report) -> None:
-    """Print the result, the root cause, then what was violated, what could not be told, and the counts.
-
-    What follows from something else comes after what does not.
-    """
+    """Print the result, the diagnosis, violated and inconclusive requirements (causes first), and the counts."""
     terminal.write_line(report.headline, bold=True)
-    ledger, problem = report.gate.ledger, report.problem
+    results, problem = report.gate.ledger, report.problem
     if problem:
         terminal.write_line(problem, red=True)
-    _print_diagnosis(terminal, root_cause_data(ledger), report.contradictions)
+    _print_diagnosis(terminal, root_cause_data(results), report.contradictions)
     for verdict, colour in ((Outcome.VIOLATED, "red"), (Outcome.INCONCLUSIVE, "yellow")):
-        rows = sorted((row for row in ledger.having(verdict) if row.reason != problem), key=lambda row: row.rank)
+        rows = sorted((row for row in results.having(verdict) if row.reason != problem), key=lambda row: row.rank)
         for row in rows[:SHOWN_ROWS]:
             terminal.write_line(f"{row.requirement.id} {verdict.value}: {row.requirement.title}", **{colour: True})
-            if row.telling and row.telling.expected:
-                terminal.write_line(f"  expected  {row.telling.expected}")
+            if row.deciding_check and row.deciding_check.expected:
+                terminal.write_line(f"  expected  {row.deciding_check.expected}")
             terminal.write_line(f"  observed  {row.reason}")
             if row.follows_from:
                 terminal.write_line(f"  follows from {', '.join(row.follows_from[:4])}")
         if len(rows) > SHOWN_ROWS:
             terminal.write_line(f"and {len(rows) - SHOWN_ROWS} more {verdict.value}")
     _print_gate(terminal, report.gate)
-    cause = ledger.root_cause
+    cause = results.root_cause
     if cause:
         terminal.write_line(f"fix first: {cause.requirement} (layer: {cause.layer.value})", bold=True)
-    counts = ledger.counts
+    counts = results.counts
     shown = ("violated", "inconclusive", "met", "waived", "not-tested", "not-applicable", "not-covered")
     terminal.write_line(", ".join(f"{counts[verdict]} {verdict.replace('-', ' ')}" for verdict in shown), bold=True)
     if retries := instrument_retries(report.run):
-        terminal.write_line(f"repeated requests and execs: {retries}")
+        terminal.write_line(f"retried API requests and execs: {retries}")
 
 
 def _print_gate(terminal: Terminal, gate: Gate) -> None:
@@ -79,7 +71,6 @@ def _print_gate(terminal: Terminal, gate: Gate) -> None:
 def _print_diagnosis(
     terminal: Terminal, cause: dict[str, Any] | None, contradictions: tuple[Contradiction, ...]
 ) -> None:
-    """Print the root cause, and where control plane and data path disagree."""
     if cause is not None:
         terminal.write_line(
             f"root cause: {cause['requirement']} (layer: {cause['layer']}): {cause['title']}", red=True, bold=True
@@ -102,20 +93,20 @@ def _line(terminal: Terminal, label: str, text: str) -> None:
         terminal.write_line(f"  {label:<8}  {text}")
 
 
-def _few(items: list[str], limit: int, between: str) -> str:
-    shown = between.join(items[:limit])
-    return shown if len(items) <= limit else f"{shown}{between}and {len(items) - limit} more"
+def _few(items: list[str], limit: int, separator: str) -> str:
+    shown = separator.join(items[:limit])
+    return shown if len(items) <= limit else f"{shown}{separator}and {len(items) - limit} more"
 
 
 def describe(requirement: str, verdict: Verdict, *, environment: str, evidence: Sequence[str], repeat: str) -> str:
-    """The text of a verdict: what was promised, what was seen, why probably, where to look, how to repeat it.
+    """Format the failure message of a check.
 
     Args:
-        requirement: its id.
-        verdict: what the judge said.
-        environment: the environment's name.
-        evidence: names of files in the run folder.
-        repeat: the command that runs this check alone.
+        requirement: the requirement id.
+        verdict: the violated or inconclusive verdict.
+        environment: the environment name.
+        evidence: paths relative to the run folder.
+        repeat: the command that reruns this check.
     """
     lines = [f"{requirement} {verdict.outcome.value} in {environment}"]
     lines += _labelled("expected", verdict.expected)
@@ -133,7 +124,7 @@ def _labelled(label: str, text: str | None) -> list[str]:
 
 
 def _findings(findings: Sequence[Finding]) -> list[str]:
-    if len(findings) < 2:  # a single one is told in full by "observed"
+    if len(findings) < 2:  # "observed" already shows a single finding
         return []
     lines = [f"    {finding.subject}: expected {finding.expected}; observed {finding.observed}" for finding in findings]
     hidden = len(lines) - SHOWN_FINDINGS

@@ -27,13 +27,7 @@ MEDIA_TYPES = {
 
 @dataclass(frozen=True)
 class EvidenceRecord:
-    """A file that a verdict rests on.
-
-    Attributes:
-        path: relative to the run's folder.
-        sha256: of its content, in hex.
-        media_type: as in MEDIA_TYPES.
-    """
+    """A reference to an evidence file: its path relative to the run folder, hex digest and media type."""
 
     path: str
     sha256: str
@@ -41,7 +35,7 @@ class EvidenceRecord:
 
 
 class Evidence:
-    """The evidence of one check. Names carry a known suffix, which says what the file is.
+    """Writes the evidence files of one check. File names must end in a suffix from MEDIA_TYPES.
 
     `publish` is called with the path and media type of each file.
     """
@@ -53,23 +47,23 @@ class Evidence:
         self.records: list[EvidenceRecord] = []
 
     def text(self, name: str, text: str) -> None:
-        """Keep a text, with credentials masked."""
+        """Save text, with credentials redacted."""
         self.data(name, redact(text).encode())
 
     def json(self, name: str, data: object) -> None:
-        """Keep data as JSON: dataclasses, mappings and lists of them, addresses, times."""
+        """Save a value as JSON, with credentials redacted."""
         self.text(name, to_json(data))
 
     def data(self, name: str, content: bytes) -> None:
-        """Keep bytes as they are."""
+        """Save bytes without redaction. Raises ValueError if the name has a directory or an unknown suffix."""
         if Path(name).suffix not in MEDIA_TYPES or Path(name).name != name:
-            raise ValueError(f"evidence {name!r}: a plain file name ending in one of {', '.join(MEDIA_TYPES)}")
+            raise ValueError(f"evidence {name!r}: expected a plain file name ending in {', '.join(MEDIA_TYPES)}")
         self._folder.mkdir(parents=True, exist_ok=True)
         (self._folder / name).write_bytes(content)
         self._attach(self._folder / name)
 
     def shared(self, path: Path) -> None:
-        """Point at a file in the run's folder that the verdicts of several checks rest on."""
+        """Attach an existing file in the run folder that several checks share."""
         self._attach(path)
 
     def _attach(self, target: Path) -> None:
@@ -79,13 +73,13 @@ class Evidence:
 
 
 def describe_file(run: Run, path: Path) -> EvidenceRecord:
-    """A file of the run's folder as evidence."""
+    """Return the evidence record of a file in the run folder."""
     digest = hashlib.sha256(path.read_bytes()).hexdigest()
     return EvidenceRecord(str(path.relative_to(run.folder)), digest, MEDIA_TYPES[path.suffix])
 
 
 def folder_name(nodeid: str) -> str:
-    """A folder name for a check: readable, and different for different checks."""
+    """Convert a pytest node id to a directory name of at most 120 characters."""
     readable = re.sub(r"[^\w.-]+", "_", nodeid.removeprefix("suites/")).strip("_")
     if len(readable) <= 120:
         return readable

@@ -24,7 +24,7 @@ _COMPRESSED = ("reachability", "enforcement", OUTAGE_PREFIX)
 
 
 def facts_file(folder: Path, name: str) -> Path:
-    """The path of a family ("routing") or an outage ("outage-two-regions")."""
+    """Return the path of a family ("routing") or an outage ("outage-two-regions")."""
     return folder / (f"{name}.json.gz" if name.startswith(_COMPRESSED) else f"{name}.json")
 
 

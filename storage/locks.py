@@ -1,7 +1,7 @@
-"""A readers-writer lock between processes, of two flock files in a folder.
+"""An inter-process readers-writer lock built on two flock(2) files.
 
-One that wants to be alone waits at the turnstile and keeps it closed while it waits for the others to leave, so that no
-stream of newcomers can starve it. The kernel releases what a dead process held.
+A writer holds the turnstile lock while it waits for readers to finish, so that new readers cannot starve it. The kernel
+releases the locks of a process that dies.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from analysis.core.fleet import Fleet
 
 @contextmanager
 def hold(folder: Path, *, alone: bool) -> Iterator[None]:
-    """Hold the lock kept in that folder, shared or alone; waits until it is free."""
+    """Hold the lock in `folder`, in shared or exclusive mode. Blocks without a timeout."""
     mode = fcntl.LOCK_EX if alone else fcntl.LOCK_SH
     with _locked(folder / ".turnstile", mode) as turnstile, _locked(folder / ".inside", mode):
         if not alone:
@@ -39,9 +39,12 @@ def _locked(path: Path, mode: int) -> Iterator[int]:
 
 
 def lease_folder(fleet: Fleet) -> Path:
-    """The folder of the environment's lease on this machine, private to the user; the same for every run.
+    """Create and return the user's private lock directory for an environment, the same for every run.
 
-    It is the provider's folder where there is one, and goes with it.
+    It is inside the provider's state directory if there is one, so that both are deleted together.
+
+    Raises:
+        PermissionError: another user owns the parent directory.
     """
     if fleet.state_dir is not None:
         folder = Path(fleet.state_dir) / "lease"
@@ -52,7 +55,7 @@ def lease_folder(fleet: Fleet) -> Path:
     readable = re.sub(r"[^\w.-]+", "_", fleet.plan.name)
     folder = base / f"{readable}-{hashlib.sha256(apis.encode()).hexdigest()[:12]}"
     base.mkdir(mode=0o700, exist_ok=True)
-    if base.lstat().st_uid != os.getuid():  # a link counts as its maker's
-        raise PermissionError(f"{base} belongs to somebody else; remove it or set XDG_RUNTIME_DIR")
+    if base.lstat().st_uid != os.getuid():  # lstat: do not follow another user's symlink
+        raise PermissionError(f"{base} is owned by another user; remove it or set XDG_RUNTIME_DIR")
     folder.mkdir(mode=0o700, exist_ok=True)
     return folder

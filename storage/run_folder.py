@@ -36,7 +36,7 @@ class Run:
 
     @property
     def selection(self) -> Path:
-        """What each process collected, so that a check whose worker dies is still known by its requirement."""
+        """The checks that each process collected, so that a crashed check can be mapped to its requirement."""
         return self.folder / "selection"
 
     @property
@@ -46,27 +46,22 @@ class Run:
 
     @property
     def probes(self) -> Path:
-        """The probe pods, once they are placed."""
+        """The deployed probe pods."""
         return self.folder / "probes.json"
 
     @property
     def retries(self) -> Path:
-        """How often each process had to try the instrument again, a file for each that reached into the environment."""
+        """The number of retried API requests and execs, in one file per process."""
         return self.folder / "retries"
 
     @property
     def shown(self) -> str:
-        """The folder as a person in the current folder would write it, where that is shorter."""
+        """The relative or absolute path of the folder, whichever is shorter."""
         return min(os.path.relpath(self.folder), str(self.folder), key=len)
 
 
 def begin_run(reports: Path, environment: str) -> Run:
-    """Make the folder of a new run below `reports` and point `latest` there at it.
-
-    Args:
-        reports: absolute.
-        environment: the environment's name, for the folder's name.
-    """
+    """Create a run folder under the absolute path `reports`, and point the `latest` symlink at it."""
     started = datetime.now(UTC)
     name = f"{started:%Y%m%dT%H%M%SZ}-{environment}-{secrets.token_hex(3)}"
     run = Run(name, reports / name, started)
@@ -77,12 +72,12 @@ def begin_run(reports: Path, environment: str) -> Run:
 
 
 def point_latest_at(folder: Path) -> None:
-    """Let the link `latest` beside a run's folder lead to it."""
+    """Atomically point the sibling symlink `latest` at a run folder."""
     link = folder.parent / f".latest-{secrets.token_hex(4)}"
     link.symlink_to(folder.name)
     link.replace(folder.parent / "latest")
 
 
 def instrument_retries(run: Run) -> int:
-    """How often requests and execs had to be made again, by all processes of the run."""
+    """Return the number of API requests and execs that all processes of the run retried."""
     return sum(json.loads(path.read_bytes()) for path in run.retries.glob("*.json"))

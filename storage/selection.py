@@ -16,13 +16,13 @@ class SelectionError(Exception):
 
 @dataclass(frozen=True)
 class SelectedCheck:
-    """One test that was collected.
+    """A collected test.
 
     Attributes:
-        requirement: the id it speaks about; None for a test that judges no requirement.
-        needs: what the environment must offer, in the words of its requirement and of its own marks.
+        requirement: the id in its `requirement` marker, if any.
+        needs: the capabilities that its requirement and markers need.
         supplementary: the other checks of its requirement suffice without it.
-        deselected: it was collected, and the command line left it out.
+        deselected: the command line excluded it.
     """
 
     nodeid: str
@@ -35,17 +35,17 @@ class SelectedCheck:
 
 @dataclass(frozen=True)
 class Selection:
-    """All that one process collected; `problem` tells why nothing of it can run."""
+    """The checks that one process collected, and the error that prevents them from running, if any."""
 
     checks: tuple[SelectedCheck, ...] = ()
     problem: str | None = None
 
 
 def read_selection(run: Run, *, deselected: bool = False) -> Sequence[SelectedCheck]:
-    """The checks that are to run, or else the deselected ones, each once and in order.
+    """Return the distinct selected (or deselected) checks in collection order.
 
     Raises:
-        SelectionError: a process found that what it collected cannot run.
+        SelectionError: a process recorded a selection error.
     """
     checks: dict[str, SelectedCheck] = {}
     for path in sorted(run.selection.glob("*.json")):

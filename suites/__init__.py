@@ -1,1 +1,1 @@
-"""Checks: one requirement each."""
+"""The conformance checks, by area. Each pytest test verifies one requirement."""

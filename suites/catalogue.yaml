@@ -1,4 +1,4 @@
-# What the files AREA/requirements.yaml share. See docs/internals/catalogue.md.
+# Definitions shared by the files AREA/requirements.yaml. See docs/internals/catalogue.md.
 
 # In the order of the report.
 areas: [addressing, underlay, routing, reachability, mtu, dns, formation, survival, policy, tls, control_plane]

@@ -1,4 +1,4 @@
-"""What follows from facts, worked out once: facts never change, and many checks ask the same of them."""
+"""Memoize values that several checks derive from the same immutable facts."""
 
 from __future__ import annotations
 
@@ -7,26 +7,26 @@ from functools import wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 Facts = TypeVar("Facts")
-Beside = ParamSpec("Beside")
-Conclusion = TypeVar("Conclusion")
+P = ParamSpec("P")
+Result = TypeVar("Result")
 
 
 def once(
-    derive: Callable[Concatenate[Facts, Beside], Conclusion],
-) -> Callable[Concatenate[Facts, Beside], Conclusion]:
-    """Keeps what a function makes of facts with these facts, as `functools.cached_property` does, and as long.
+    derive: Callable[Concatenate[Facts, P], Result],
+) -> Callable[Concatenate[Facts, P], Result]:
+    """Cache a function's results on its first argument, as `functools.cached_property` does.
 
-    A cache apart from them would have to compare them first, which takes longer than most of what is derived. What the
-    function is given beside the facts is compared: it has to be small.
+    `functools.cache` would hash and compare the facts, which costs more than most derivations. The remaining arguments
+    form the cache key and must be small and hashable.
     """
     name = f"{derive.__module__}.{derive.__qualname__}"
 
     @wraps(derive)
-    def kept(facts: Facts, /, *beside: Beside.args, **named: Beside.kwargs) -> Conclusion:
-        known: dict[Any, Any] = vars(facts).setdefault(name, {})
-        key = beside, tuple(named.items())
-        if key not in known:
-            known[key] = derive(facts, *beside, **named)
-        return cast(Conclusion, known[key])
+    def wrapper(facts: Facts, /, *args: P.args, **kwargs: P.kwargs) -> Result:
+        results: dict[Any, Any] = vars(facts).setdefault(name, {})
+        key = args, tuple(kwargs.items())
+        if key not in results:
+            results[key] = derive(facts, *args, **kwargs)
+        return cast(Result, results[key])
 
-    return kept
+    return wrapper

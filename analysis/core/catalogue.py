@@ -30,7 +30,7 @@ _EXPECTED = frozenset({Capability.NODE_PROBES, Capability.DATABASE})
 
 
 class Severity(str, Enum):
-    """What a violation costs, worst first. The values are those of Allure."""
+    """The impact of a violation, highest first. The values are Allure's severity levels."""
 
     BLOCKER = "blocker"
     CRITICAL = "critical"
@@ -39,7 +39,7 @@ class Severity(str, Enum):
 
 
 class Level(str, Enum):
-    """How strict a requirement is (RFC 2119)."""
+    """The requirement level (RFC 2119)."""
 
     MUST = "must"
     SHOULD = "should"
@@ -102,12 +102,12 @@ class Requirement:
             return replace(verdict, remedy=self.remedy)
         return verdict
 
-    def unavailable(self, fleet: Fleet, also_needs: Iterable[Capability] = ()) -> Verdict | None:
+    def unavailable(self, fleet: Fleet, extra_needs: Iterable[Capability] = ()) -> Verdict | None:
         """Decide from the environment file and the flags alone whether a check of this requirement can run.
 
         Args:
             fleet: the environment.
-            also_needs: capabilities that one check needs in addition to those of the requirement.
+            extra_needs: capabilities that one check needs in addition to those of the requirement.
 
         Returns:
             None if it can run, otherwise a not-applicable or not-tested verdict.
@@ -117,11 +117,11 @@ class Requirement:
             return not_applicable(self.title, f"applies to {' and '.join(self.cni)}; cni.kind is {plan.cni.value}")
         if self.cloud and plan.underlay.cloud not in ("", self.cloud):
             return not_applicable(self.title, f"applies to {self.cloud}; underlay.cloud is {plan.underlay.cloud}")
-        return lacking_capability(fleet, self.needs.union(also_needs))
+        return lacking_capability(fleet, self.needs.union(extra_needs))
 
 
 def lacking_capability(fleet: Fleet, needs: frozenset[Capability]) -> Verdict | None:
-    """The not-applicable or not-tested verdict of a check with these needs; None if the fleet has them all."""
+    """Return a not-applicable or not-tested verdict if the fleet lacks one of the capabilities, otherwise None."""
     missing = needs - fleet.effective_capabilities
     for capability, reason in ABSENT_BY_DESIGN.items():
         if capability in missing:
@@ -152,23 +152,23 @@ class Catalogue:
     failure_modes: Mapping[str, FailureMode]
 
     def get(self, requirement: str) -> Requirement:
-        """The requirement with that id.
+        """Return the requirement with this id.
 
         Raises:
-            CatalogueError: there is none; the message names the nearest id.
+            CatalogueError: the id is unknown. The message suggests the closest match.
         """
         for candidate in self.requirements:
             if candidate.id == requirement:
                 return candidate
         raise CatalogueError(f"there is no requirement {requirement}{did_you_mean(requirement, self._ids())}")
 
-    def select(self, wanted: Iterable[str]) -> tuple[Requirement, ...]:
-        """The requirements named by ids or by areas ("NET-POD"), in catalogue order; all of them for no names.
+    def select(self, selectors: Iterable[str]) -> tuple[Requirement, ...]:
+        """Return the requirements with the given ids or areas ("NET-POD") in catalogue order; all if none is given.
 
         Raises:
             CatalogueError: a name is neither an id nor an area.
         """
-        names = tuple(wanted)
+        names = tuple(selectors)
         areas = {requirement.area for requirement in self.requirements}
         for name in names:
             if name not in areas and name not in self._ids():
@@ -236,7 +236,7 @@ def _link(suites: Path, requirements: Sequence[Requirement], modes: Mapping[str,
 
 
 def _failure_modes(data: Any) -> dict[str, FailureMode]:
-    """The failure modes, each after those that it implies."""
+    """Parse the failure modes and order each after those that it implies."""
     modes = {}
     for name, entry in _typed(dict, data).items():
         with _located(name):
@@ -247,11 +247,11 @@ def _failure_modes(data: Any) -> dict[str, FailureMode]:
 
 
 @contextmanager
-def _located(where: object) -> Iterator[None]:
+def _located(location: object) -> Iterator[None]:
     try:
         yield
     except (OSError, ValueError, yaml.YAMLError) as error:
-        raise CatalogueError(f"{where}: {error}") from error
+        raise CatalogueError(f"{location}: {error}") from error
 
 
 def _fields(data: Any, parsers: _Parsers, required: Iterable[str]) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Addresses and ranges of them: read from text, found by longest match, compared for what they share."""
+"""IPv4 utilities: address parsing, longest-prefix match and CIDR overlap detection."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ ADDRESS_BITS = 32
 
 
 def read_address(text: str | None) -> IPv4Address | None:
-    """The IPv4 address that a text is; None when it is anything else, or nothing."""
+    """Parse an IPv4 address; return None if the text is empty or invalid."""
     try:
         return IPv4Address(text) if text else None
     except AddressValueError:
@@ -20,7 +20,7 @@ def read_address(text: str | None) -> IPv4Address | None:
 
 
 class PrefixTable(Generic[T]):
-    """Values by prefix, found by longest match. One prefix may hold several values, in the order they came."""
+    """A longest-prefix-match table. A prefix can have several values, kept in insertion order."""
 
     def __init__(self, entries: Iterable[tuple[IPv4Network, T]]) -> None:
         self._values: dict[tuple[int, int], list[T]] = {}
@@ -29,11 +29,11 @@ class PrefixTable(Generic[T]):
         self._lengths = sorted({length for _, length in self._values}, reverse=True)
 
     def exact(self, prefix: IPv4Network) -> Sequence[T]:
-        """The values of exactly that prefix."""
+        """Return the values of exactly this prefix."""
         return self._values.get((int(prefix.network_address), prefix.prefixlen), ())
 
     def longest(self, prefix: IPv4Network | IPv4Address) -> Sequence[T]:
-        """The values of the most specific entry that holds all of that prefix; none when no entry does."""
+        """Return the values of the longest prefix that contains the argument; empty if there is none."""
         if isinstance(prefix, IPv4Address):
             first, own_length = int(prefix), ADDRESS_BITS
         else:
@@ -47,18 +47,17 @@ class PrefixTable(Generic[T]):
         return ()
 
 
-def overlaps(ranges: Iterable[tuple[IPv4Network, T]]) -> list[tuple[tuple[IPv4Network, T], tuple[IPv4Network, T]]]:
-    """Every pair of entries that share an address, the wider range first.
+def overlaps(entries: Iterable[tuple[IPv4Network, T]]) -> list[tuple[tuple[IPv4Network, T], tuple[IPv4Network, T]]]:
+    """Return every pair of entries whose CIDRs overlap, the shorter prefix first.
 
-    Linear in the number of entries and of pairs found, after sorting: prefixes nest or are apart, so a stack of the
-    ranges that are still open holds all that the next one can overlap with.
+    CIDRs are either nested or disjoint, so one pass with a stack suffices: O(n log n + pairs).
     """
-    ordered = sorted(ranges, key=lambda entry: (int(entry[0].network_address), entry[0].prefixlen))
-    found: list[tuple[tuple[IPv4Network, T], tuple[IPv4Network, T]]] = []
-    open_ranges: list[tuple[IPv4Network, T]] = []
+    ordered = sorted(entries, key=lambda entry: (int(entry[0].network_address), entry[0].prefixlen))
+    pairs: list[tuple[tuple[IPv4Network, T], tuple[IPv4Network, T]]] = []
+    enclosing: list[tuple[IPv4Network, T]] = []
     for entry in ordered:
-        while open_ranges and int(open_ranges[-1][0].broadcast_address) < int(entry[0].network_address):
-            open_ranges.pop()
-        found += [(wider, entry) for wider in open_ranges]
-        open_ranges.append(entry)
-    return found
+        while enclosing and int(enclosing[-1][0].broadcast_address) < int(entry[0].network_address):
+            enclosing.pop()
+        pairs += [(wider, entry) for wider in enclosing]
+        enclosing.append(entry)
+    return pairs

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 
 class RequirementViolated(AssertionError):  # noqa: N818 - named for the verdict, like its siblings
-    """The environment does not keep a promise. An AssertionError, so that every report calls it a failure."""
+    """A requirement is violated. This is an AssertionError so that reports show the check as failed."""
 
 
 class RequirementInconclusive(Exception):  # noqa: N818
-    """It could not be told whether a promise is kept. Not an AssertionError: reports call it broken, not failed."""
+    """A requirement could not be verified. This is not an AssertionError, so Allure shows the check as broken."""

@@ -1,4 +1,4 @@
-"""The fleet: an environment that is up, as data that any process can pick up and attach to."""
+"""Serializable description of a running environment: its clusters, access details and capabilities."""
 
 from __future__ import annotations
 
@@ -9,36 +9,35 @@ from ipaddress import IPv4Address
 from analysis.core.plan import Plan
 
 DEFAULT_FULL_MESH_LIMIT = 100_000
-"""Ordered pairs of pods, so 316 pods: about a minute of probing on the two processors of a small machine."""
+"""Ordered pod pairs, equivalent to 316 pods: about one minute of probing with two CPUs."""
 
 
 class Capability(str, Enum):
-    """What an environment lets a check do. Checks ask for these, never for a provider by name."""
+    """A feature or permission that a check can depend on. Checks never refer to a provider by name."""
 
     BGP = "bgp"
     """Routes are exchanged by BGP; sessions and RIB can be read in the routing daemon."""
 
     TUNNEL_MAP = "tunnel-map"
-    """The data path is a tunnel map kept by agents (Cilium)."""
+    """Agents program the data path from a tunnel map (Cilium)."""
 
     NATIVE_ROUTING = "native-routing"
     """The VPC routes pod addresses."""
 
     CLOUD_NETWORK = "cloud-network"
-    """What the cloud says of its networks is known: from a file, or from the lab's own cloud."""
+    """The VPC configuration is available from the cloud API, a file or the lab."""
 
     NODE_PROBES = "node-probes"
-    """Probe pods may use the host network, so that nodes can be observed and compared with pods."""
+    """Probe pods may use the host network."""
 
     EGRESS_TARGET = "egress-target"
-    """The environment file names a host outside that reports the source address it sees."""
+    """The environment file names an external host that echoes the client's source address."""
 
     DISRUPTION = "disruption"
-    """Checks may restart agents, drain nodes and take addresses away for a moment."""
+    """Checks may restart agents, drain nodes and inject outages."""
 
     FEDERATION = "federation"
-    """Control planes of the clusters read each other's stores: Cilium Cluster Mesh, or Calico's remote cluster
-    configurations (Enterprise, Cloud). Endpoints of the other clusters are then known by identity."""
+    """Clusters sync endpoint identities, by Cilium Cluster Mesh or Calico RemoteClusterConfigurations."""
 
     CONTROL_PLANE = "control-plane"
     """The mesh has a control plane Deployment: Typha or clustermesh-apiserver. Follows from the plan."""
@@ -47,22 +46,22 @@ class Capability(str, Enum):
     """The provider can run privileged commands on nodes."""
 
     PACKET_CAPTURE = "packet-capture"
-    """Probe pods in the nodes' network may capture and craft packets (NET_RAW)."""
+    """Host-network probe pods may capture and craft packets (NET_RAW)."""
 
     OUTSIDE = "outside"
-    """There is a place outside the regions, without any rights, that probes can start from."""
+    """Probes can run on an external host that no firewall rule authorizes."""
 
     DATABASE_PODS = "database-pods"
-    """The pods and Services of the database are there, by their planned names, whether or not they serve yet."""
+    """The database's pods and Services exist under their planned names, but may not be serving."""
 
     DATABASE_WORKLOAD = "database-workload"
     """The database itself is deployed, not a lab's placeholder pods. Follows from `DATABASE`."""
 
     DATABASE = "database"
-    """The database is there, serves or is about to, and the environment says how to log in."""
+    """The database is serving or starting, and the environment provides login credentials."""
 
     POLICY = "policy"
-    """The environment says what network policy is for, and pods may be started that wear its roles' labels."""
+    """The environment declares its intended network policy, and test pods may use the labels of its roles."""
 
 
 ABSENT_BY_DESIGN = {
@@ -91,61 +90,61 @@ ENABLED_BY = {
 
 
 class Stand(str, Enum):
-    """Where somebody stands who looks at an environment from elsewhere than a pod."""
+    """The network location of a vantage point."""
 
     NODE = "node"
-    """On a node, as its administrator."""
+    """On a node, with root privileges."""
 
     ROUTER = "router"
     """On the path between two regions (lab only)."""
 
     OPERATOR = "admin"
-    """Outside the regions, at an address that may administer them: where the suite runs, for example."""
+    """Outside the regions, at an administrator address, such as that of the runner."""
 
     INTERNET = "internet"
-    """Outside the regions, at an address that has no rights whatsoever."""
+    """Outside the regions, at an unauthorized address."""
 
 
 class OutageMode(str, Enum):
-    """Ways to lose a region, or a part of one."""
+    """A type of failure to inject into a region."""
 
     PODS = "pods"
-    """Its database pods are killed and do not come back; everything else stays."""
+    """Kill the region's database pods and keep them down."""
 
     ISOLATION = "isolation"
-    """Its network to the other regions is cut; all its parts run on."""
+    """Partition the region from the others; its processes keep running."""
 
     POWER = "power"
-    """All is gone at once: first the links of its nodes, then every process of the database and its stores."""
+    """Simulate a power loss: take node links down, then kill the database and DCS processes."""
 
     ONE_WAY = "one-way"
-    """What it sends is lost; what is sent to it arrives."""
+    """Drop the region's outbound packets only (asymmetric partition)."""
 
     HANG = "hang"
-    """Its database processes stand still (SIGSTOP), with all their connections open."""
+    """Suspend the database processes with SIGSTOP; their connections stay open."""
 
     CONTROL_PLANE = "control-plane"
-    """Its Kubernetes control plane stops; pods run on."""
+    """Stop the Kubernetes control plane; pods keep running."""
 
     ROUTING = "routing"
-    """Its part of the mesh's control plane restarts: the route reflector's daemon, or the clustermesh store."""
+    """Restart the route reflector's BGP daemon or the Cluster Mesh kvstore."""
 
     POD_EACH = "pod-each"
-    """One database pod of every region is killed at once."""
+    """Kill one database pod in every region simultaneously."""
 
     SHUTDOWN = "shutdown"
-    """One database pod is told to end, with its grace period."""
+    """Terminate one database pod gracefully."""
 
 
 @dataclass(frozen=True)
 class Outpost:
-    """A place other than a pod where commands can be run.
+    """A host, other than a pod, on which probe commands can run.
 
     Attributes:
-        region: for nodes and routers, else "".
-        name: the node's name, or what the place is called in reports.
-        command: what stands before the command ("ssh", "-o", ..., "host"); nothing for the runner itself.
-        address: what the place's packets bear as their source, as far as it is known; it may differ from what is seen.
+        name: the node name, or a display name for reports.
+        command: the argv prefix that runs a command there ("ssh", "-o", ..., "host"); empty for the runner.
+        region: set for nodes and routers only.
+        address: its source address, if known. Targets may see another one after SNAT.
     """
 
     stand: Stand
@@ -157,7 +156,7 @@ class Outpost:
 
 @dataclass(frozen=True)
 class ClusterHandle:
-    """How to reach one region's Kubernetes API: a kubeconfig file and a context in it."""
+    """The kubeconfig file and context of one region's cluster."""
 
     region: str
     kubeconfig: str
@@ -166,16 +165,15 @@ class ClusterHandle:
 
 @dataclass(frozen=True)
 class DatabaseAccess:
-    """How to log in to the database. Keys and passwords stay in files; none is ever part of the fleet.
+    """Database login settings. Credentials are referenced by path and never stored in the fleet.
 
     Attributes:
-        user: whom to log in as.
-        authority: file with the authority's certificate, by which servers are believed.
-        certificate: file with the user's certificate; None where a password is used.
-        key: file with its key.
-        password: file with the user's password; None where a certificate is used.
-        addresses: (region, host, port) where a region's database is reached from the runner; a region without one is
-            reached from its probe pods.
+        ca_file: path of the CA certificate that verifies the servers.
+        certificate: path of the client certificate; None with password authentication.
+        key: path of the client key.
+        password: path of the password file; None with certificate authentication.
+        addresses: (region, host, port) of endpoints that the runner can reach. Other regions are reached through their
+            probe pods.
     """
 
     user: str
@@ -188,7 +186,7 @@ class DatabaseAccess:
 
 @dataclass(frozen=True)
 class CloudAccount:
-    """An AWS account ("aws") or Azure subscription ("azure"), and the outages that may be made through its API."""
+    """An AWS account ("aws") or Azure subscription ("azure"), and the outages that may be injected through its API."""
 
     cloud: str
     id: str
@@ -197,30 +195,24 @@ class CloudAccount:
 
 @dataclass(frozen=True)
 class Fleet:
-    """An environment that is up.
+    """A running environment.
 
     Attributes:
-        plan: what it was designed to be.
-        provider: who brought it up ("attach", "lab", ...), for the report only.
+        provider: the provider's name ("attach", "lab", ...), for reports only.
         clusters: one handle per region, in plan order.
-        capabilities: what checks may do here.
-        kubernetes: the versions of the clusters' API servers; "" where that is told among the stand-ins.
-        stand_ins: parts that play a real component, by component ("encapsulation" -> "VXLAN for IPIP").
-        state_dir: the provider's folder for this environment (labs and provisioned ones), else None.
-        probe_image: the image that probe pods run; any with python3 >= 3.8.
-        probe_namespace: the namespace that probe pods live in.
-        probe_pull_secret: name of the Secret there that the image is pulled with.
-        probes_per_node: probe pods in the pod network on each node.
-        full_mesh_limit: ordered pairs of probe pods that are all probed; of more, a sample is
-        (`analysis.reachability.sampling`).
-        outposts: places other than pods where commands can be run.
-        database: how to log in to the database; None where nobody may.
-        outage_modes: ways in which the provider can make an outage.
-        outage_timer: whether a Job restores what is scaled to zero if the runner is lost.
-        partition_image: of the DaemonSet that partitions a region; None unless the environment opts in.
-        cloud_facts: how to learn what the cloud says of its networks: "aws" or "azure" to ask it, else a file's path;
-            None for not at all.
-        cloud_account: where the nodes run, if we provisioned them or the file opts in to cloud outages.
+        stand_ins: (component, substitute) for simulated components, such as ("encapsulation", "VXLAN for IPIP").
+        kubernetes: the API server versions; "" if Kubernetes is listed in `stand_ins`.
+        state_dir: the state directory of a lab or provisioned environment.
+        probe_image: any image with python3 >= 3.8.
+        probe_pull_secret: the name of an image pull Secret in `probe_namespace`.
+        probes_per_node: the number of pod-network probe pods on each node.
+        full_mesh_limit: above this many ordered pod pairs, only a sample is probed (`analysis.reachability.sampling`).
+        database: None if no login is configured.
+        outage_modes: the outages that the provider can inject.
+        outage_timer: whether a Job restores scaled-down workloads if the runner is lost.
+        partition_image: the image of the DaemonSet that partitions a region; None unless the environment opts in.
+        cloud_facts: the source of the VPC configuration: "aws", "azure", a file path, or None.
+        cloud_account: set if the nodes were provisioned by meshproof or the file opts in to cloud outages.
     """
 
     plan: Plan
@@ -254,7 +246,7 @@ class Fleet:
         return given | {capability for capability, holds in implied.items() if holds}
 
     def cluster(self, region: str) -> ClusterHandle:
-        """The handle of that region's cluster. Raises KeyError when there is none."""
+        """Return the handle of a region's cluster. Raises KeyError if the region is unknown."""
         for handle in self.clusters:
             if handle.region == region:
                 return handle

@@ -1,4 +1,4 @@
-"""Naming many things in few words, so that one cause gives one finding and not four hundred."""
+"""Format and group nodes, lists and quantities for concise findings."""
 
 from __future__ import annotations
 
@@ -10,28 +10,28 @@ from analysis.core.plan import Plan
 from analysis.core.verdict import Finding
 
 NodeKey: TypeAlias = tuple[str, str]
-"""A node of the mesh: its region and its name. Names alone may occur twice, which is itself a fault."""
+"""(region, name). A name alone is ambiguous: a faulty mesh can use it in two clusters."""
 
 
 FEW = 2
-"""So many that are left out are named, rather than the many that are not."""
+"""Up to this many unaffected members are listed as "all ... but X" instead of listing the affected ones."""
 
-Place = TypeVar("Place", bound=Hashable)
-Thing = TypeVar("Thing")
+Location = TypeVar("Location", bound=Hashable)
+Item = TypeVar("Item")
 
 
 def count(number: int, noun: str) -> str:
-    """The number with its noun: "1 node", "4 nodes"."""
+    """Format a number with its noun: "1 node", "4 nodes"."""
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 
 
 def file_first(keys: str, advice: str) -> str:
-    """A remedy for a deviation from declared values: suspect those keys of the environment file before the clusters."""
+    """Return a remedy that suggests checking these keys of the environment file before changing the clusters."""
     return f"first check {keys} in the environment file; if the file is right, {advice}"
 
 
 def listed(items: Iterable[object], limit: int = 3) -> str:
-    """The items in a row, and how many more there are when they are many."""
+    """Format items as "a, b and c", or as "a, b, c and 2 more" if at least two exceed the limit."""
     texts = [str(item) for item in items]
     shown = texts if len(texts) <= limit + 1 else texts[:limit]
     rest = len(texts) - len(shown)
@@ -40,48 +40,54 @@ def listed(items: Iterable[object], limit: int = 3) -> str:
     return " and ".join(filter(None, [", ".join(shown[:-1]), *shown[-1:]]))
 
 
-def name_members(members: Collection[NodeKey], everyone: Iterable[NodeKey], noun: str) -> str:
-    """Members of regions in words: "all 4 pods of us-east-1", "all pods but those two", or their names.
+def name_members(members: Collection[NodeKey], population: Iterable[NodeKey], noun: str) -> str:
+    """Summarize a set of nodes or pods: "all 4 pods of us-east-1", "all pods but X", or their names.
+
+    `analysis.diagnosis.root_cause` parses these phrases.
 
     Args:
-        members: region and name of each.
-        everyone: all that there are, of which the members may be all or a part.
-        noun: what they are, in the plural.
+        members: (region, name) of each member.
+        population: the full set of which the members are a subset.
+        noun: a plural noun, such as "pods".
     """
-    everybody: defaultdict[str, set[str]] = defaultdict(set)
-    for region, name in everyone:
-        everybody[region].add(name)
-    chosen: defaultdict[str, set[str]] = defaultdict(set)
+    by_region: defaultdict[str, set[str]] = defaultdict(set)
+    for region, name in population:
+        by_region[region].add(name)
+    selected: defaultdict[str, set[str]] = defaultdict(set)
     for region, name in members:
-        chosen[region].add(name)
-    whole = {region for region, names in chosen.items() if len(names) > 1 and names == everybody[region]}
-    if len(whole) > 1 and whole == {region for region, names in everybody.items() if names}:
+        selected[region].add(name)
+    full_regions = {region for region, names in selected.items() if len(names) > 1 and names == by_region[region]}
+    if len(full_regions) > 1 and full_regions == {region for region, names in by_region.items() if names}:
         return f"all {len(members)} {noun}"
-    others = [(region, name) for region in sorted(everybody) for name in sorted(everybody[region] - chosen[region])]
+    others = [(region, name) for region in sorted(by_region) for name in sorted(by_region[region] - selected[region])]
     if 0 < len(others) <= FEW < len(members):
         return f"all {noun} but {listed(map(qualified, others))}"
-    parts = [f"all {len(chosen[region])} {noun} of {region}" for region in sorted(whole)]
-    names = [qualified((region, name)) for region in sorted(chosen.keys() - whole) for name in sorted(chosen[region])]
+    parts = [f"all {len(selected[region])} {noun} of {region}" for region in sorted(full_regions)]
+    names = [
+        qualified((region, name))
+        for region in sorted(selected.keys() - full_regions)
+        for name in sorted(selected[region])
+    ]
     return listed([*parts, *([listed(names)] if names else [])])
 
 
-def together(deviations: Iterable[tuple[Place, Thing]]) -> list[tuple[frozenset[Place], list[Thing]]]:
-    """Group what is wrong by where it is wrong: things that deviate at the very same places stand together.
+def together(deviations: Iterable[tuple[Location, Item]]) -> list[tuple[frozenset[Location], list[Item]]]:
+    """Group (location, item) pairs so that items with identical sets of locations form one group.
 
-    Deviations that reach furthest come first; otherwise the order is that of their first appearance.
+    Groups are ordered by the number of pairs that they cover, descending, then by first appearance.
     """
-    places: dict[Thing, set[Place]] = {}
-    for place, thing in deviations:
-        places.setdefault(thing, set()).add(place)
-    things: dict[frozenset[Place], list[Thing]] = {}
-    for thing, where in places.items():
-        things.setdefault(frozenset(where), []).append(thing)
-    return sorted(things.items(), key=lambda group: -len(group[0]) * len(group[1]))
+    locations_by_item: dict[Item, set[Location]] = {}
+    for location, item in deviations:
+        locations_by_item.setdefault(item, set()).add(location)
+    groups: dict[frozenset[Location], list[Item]] = {}
+    for item, locations in locations_by_item.items():
+        groups.setdefault(frozenset(locations), []).append(item)
+    return sorted(groups.items(), key=lambda group: -len(group[0]) * len(group[1]))
 
 
-def unseen_regions(plan: Plan, seen: Iterable[str], what: str) -> list[Finding]:
-    """A finding for each planned region of which nothing was observed; `what` should have been ("its pools")."""
-    known = set(seen)
+def unseen_regions(plan: Plan, observed: Iterable[str], what: str) -> list[Finding]:
+    """Return a gap finding for each planned region that was not observed. `what` names the facts ("its pools")."""
+    known = set(observed)
     return [
         Finding(f"cluster {region.name}", f"{what} to be observed", "nothing was observed")
         for region in plan.regions
@@ -90,11 +96,11 @@ def unseen_regions(plan: Plan, seen: Iterable[str], what: str) -> list[Finding]:
 
 
 def qualified(member: NodeKey) -> str:
-    """A node's or a pod's name with its region, which is left out where the name tells it already."""
+    """Return REGION/NAME for a node or pod, or only NAME if it starts with the region."""
     region, name = member
     return name if name.startswith(region) else f"{region}/{name}"
 
 
 def megabytes(number: int) -> str:
-    """A number of bytes for people: "4.19 MB"."""
+    """Format a byte count: "4.19 MB"."""
     return f"{number / 1e6:.3g} MB"

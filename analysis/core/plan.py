@@ -1,4 +1,4 @@
-"""The plan: what the environment was designed to be, as data that judges compare facts with."""
+"""The declared design of an environment: regions, CIDRs, CNI, database, network policy and time budgets."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ REFLECTOR_LABEL = "route-reflector"
 """The node label that is "true" on route reflectors, unless the plan names another."""
 
 DATABASE = "database"
-"""The role of the database's pods, in what policy is for."""
+"""The policy role of database pods."""
 
 CLIENT = "client"
-"""The role of pods that may use the database. Probe pods wear its labels, since they do."""
+"""The policy role of database clients. Probe pods have its labels because they connect to the database."""
 
 
 class Cni(str, Enum):
-    """The mesh that joins the clusters."""
+    """The CNI and the mechanism that connects the clusters."""
 
     CALICO_BGP = "calico-bgp"
     CILIUM_CLUSTERMESH = "cilium-clustermesh"
@@ -27,7 +27,7 @@ class Cni(str, Enum):
 
 
 class Encapsulation(str, Enum):
-    """How a pod packet crosses the underlay between two nodes."""
+    """The tunnel protocol for pod traffic between nodes."""
 
     IPIP = "ipip"
     VXLAN = "vxlan"
@@ -42,20 +42,20 @@ class Encapsulation(str, Enum):
 
 @dataclass(frozen=True)
 class Budgets:
-    """Time limits of the environment file. All are upper bounds.
+    """Thresholds from the `budgets` section of the environment file.
 
     Attributes:
-        convergence: until a new or removed route is known everywhere (T-CONV).
-        pod_ready: until a pod that runs is reachable from the other regions (T-POD).
-        rtt_overhead: pod-to-pod round trip above node-to-node (T-OVH).
-        throughput_ratio: least pod-to-pod throughput as a share of node-to-node (0..1).
-        rto: time without service after the loss of a region.
-        dns_answer: until DNS has answered a question, whatever the answer is.
-        dns_change: until a changed address is seen by everybody: caches included (T-DNS).
-        clock_offset: between the clocks of any two nodes.
-        stall: a transfer may stand still for so long.
-        rejoin: until a region that returned takes part in the database again, with all its replicas (T-HEAL).
-        certificate: for so long every certificate must still be valid (T-CERT).
+        convergence: maximum time for a route announcement or withdrawal to propagate (T-CONV).
+        pod_ready: maximum time until a running pod is reachable from other regions (T-POD).
+        rtt_overhead: maximum pod-to-pod RTT in excess of node-to-node RTT (T-OVH).
+        throughput_ratio: minimum ratio of pod-to-pod to node-to-node throughput (0..1).
+        rto: maximum downtime after the loss of a region.
+        dns_answer: maximum DNS response time, for any RCODE.
+        dns_change: maximum time for a DNS record change to propagate, including caches (T-DNS).
+        clock_offset: maximum clock offset between any two nodes.
+        stall: maximum time without progress in a bulk transfer.
+        rejoin: maximum time until a recovered region is fully replicated (T-HEAL).
+        certificate: minimum remaining validity of every certificate (T-CERT).
     """
 
     convergence: timedelta = timedelta(seconds=30)
@@ -73,22 +73,19 @@ class Budgets:
 
 @dataclass(frozen=True)
 class RegionPlan:
-    """One region: a network, one Kubernetes cluster in it, and its place in the mesh.
+    """The design of one region and its Kubernetes cluster.
 
     Attributes:
-        name: the region's name; also the key of its cluster everywhere in facts.
-        network: the VPC's or VNet's CIDR; None when the file does not say.
-        node_cidr: the subnet that holds every node's InternalIP.
-        pod_cidr: the cluster's own pool of pod addresses.
-        service_cidr: the range of ClusterIPs.
+        name: the region name, which also identifies the cluster in facts.
+        node_cidr: the subnet that contains every node's InternalIP.
         dns_address: the ClusterIP of kube-dns.
-        node_count: how many nodes there must be.
-        block_size: prefix length of the block a node owns (26 for Calico, 24 for Cilium).
-        as_number: the cluster's AS (Calico), else None.
-        cluster_id: the Cilium cluster id, or the Calico route reflector cluster id as text.
-        cluster_name: the name that the cluster bears in a Cilium mesh, else None.
-        route_reflector_selector: label selector ("key=value") of the nodes that reflect routes.
-        route_reflector_nodes: names of those nodes, when the file names them instead.
+        block_size: the prefix length of a node's IPAM block (26 for Calico, 24 for Cilium).
+        network: the VPC or VNet CIDR, if declared.
+        as_number: the cluster's ASN (Calico only).
+        cluster_id: the Cilium cluster ID, or the Calico route reflector cluster ID.
+        cluster_name: the Cluster Mesh name (Cilium only).
+        route_reflector_selector: the label selector ("key=value") of the route reflector nodes.
+        route_reflector_nodes: their names, as an alternative to the selector.
     """
 
     name: str
@@ -113,7 +110,7 @@ class RegionPlan:
 
 @dataclass(frozen=True)
 class EgressTarget:
-    """A host outside every region that answers TCP on `port` with the source address it saw, one line of text."""
+    """An external TCP server that responds with the client's source address, as one line of text."""
 
     address: IPv4Address
     port: int
@@ -121,23 +118,22 @@ class EgressTarget:
 
 @dataclass(frozen=True)
 class DatabasePlan:
-    """The database stretched over the regions.
+    """The design of the multi-region database.
 
     Attributes:
         engine: "cockroachdb", or "postgresql" for the lab's stand-in (PostgreSQL with Patroni and etcd).
-        namespaces: region and namespace of its pods there.
-        ports: the only ones that policy may let through.
-        service: name of the headless Service, and of the StatefulSet.
-        public_service: name of the Service that clients use.
-        replicas: pods in each region.
-        cpu: what each pod asks for, in thousandths of a processor; None when it is not planned.
-        memory: likewise, in bytes.
-        storage: size of each pod's volume (bytes); None when it is not planned.
-        service_account: that its pods run as.
-        node_secret: the Secret with the certificates of its nodes.
-        client_secret: the Secret with those of the client root.
-        certificate_folder: where its pods have them.
-        must_survive: databases (in the sense of SQL) that must survive the loss of a region.
+        namespaces: (region, namespace) pairs.
+        ports: the SQL port and the HTTP port. Network policy may allow no others.
+        service: the name of the headless Service and the StatefulSet.
+        public_service: the name of the Service for clients.
+        replicas: pods per region.
+        cpu: the CPU request per pod in millicores, if declared.
+        memory: the memory request per pod in bytes, if declared.
+        storage: the volume size per pod in bytes, if declared.
+        node_secret: the Secret with the node certificates.
+        client_secret: the Secret with the root client certificate.
+        certificate_folder: the mount path of the certificates.
+        must_survive: SQL databases that must survive the loss of a region.
     """
 
     engine: str = "cockroachdb"
@@ -157,32 +153,32 @@ class DatabasePlan:
 
     @property
     def sql_port(self) -> int:
-        """Where SQL and the other nodes are served."""
+        """The port for SQL and inter-node RPC."""
         return self.ports[0]
 
     @property
     def console_port(self) -> int:
-        """Where health and metrics are told."""
+        """The HTTP port for the DB Console, health checks and metrics."""
         return self.ports[1]
 
     def namespace(self, region: str) -> str:
-        """The database's namespace in that region: by default it is named like the region."""
+        """Return the database namespace in a region; the default is the region name."""
         return dict(self.namespaces).get(region, region)
 
     def pod_name(self, region: str, pod: str) -> str:
-        """The full name that a pod advertises, by which it is known in all regions."""
+        """Return the FQDN that a database pod advertises to all regions."""
         return f"{pod}.{self.service}.{self.namespace(region)}.svc.cluster.local"
 
 
 @dataclass(frozen=True)
 class UnderlayPlan:
-    """The network below the mesh.
+    """The design of the node network.
 
     Attributes:
-        cloud: "aws", "azure", or "" for another: clouds differ in what they carry (Azure drops IP-in-IP).
-        path_mtu: the largest IP packet that nodes of different regions can send each other whole (bytes).
-        operators: addresses that may use SSH and the Kubernetes API.
-        open_ports: TCP ports (first, last) that security groups open to the operators, and to nobody else.
+        cloud: "aws", "azure", or "" for any other. Clouds differ in supported protocols: Azure drops IP-in-IP.
+        path_mtu: the PMTU between nodes of different regions, in bytes.
+        administrators: CIDRs that may access SSH and the Kubernetes API.
+        open_ports: TCP port ranges (first, last) that security groups open to the administrators only.
     """
 
     cloud: str = ""
@@ -193,7 +189,7 @@ class UnderlayPlan:
 
 @dataclass(frozen=True)
 class PolicyRole:
-    """Pods that policy speaks of, by a label: "database" is "app" = "cockroachdb"."""
+    """A named group of pods, selected by one label: "database" is app=cockroachdb."""
 
     name: str
     key: str
@@ -202,13 +198,14 @@ class PolicyRole:
 
 @dataclass(frozen=True)
 class AllowedFlow:
-    """Traffic that policy must let through.
+    """Connections that network policy must allow.
 
     Attributes:
-        source: the role that opens the connection; `target` is the one that it opens it to.
-        ports: TCP ports of the target.
-        regions: regions of the target where this holds; all when empty.
-        same_region: it holds between pods of one region only.
+        source: the client's role.
+        target: the server's role.
+        ports: TCP destination ports.
+        regions: the target regions to which this applies; empty means all.
+        same_region: applies only within a region.
     """
 
     source: str
@@ -220,14 +217,13 @@ class AllowedFlow:
 
 @dataclass(frozen=True)
 class PolicyPlan:
-    """What network policy is for. Whatever is not allowed here must be blocked for the pods of the role `database`.
+    """The intended network policy. Traffic to or from database pods that is not listed must be denied.
 
-    Every role may ask its own cluster's DNS.
+    Every role may query its own cluster's DNS.
 
     Attributes:
-        region_label: the label by which database pods say their region, from their template on; "" where they need
-            none (a cluster label does it).
-        namespace: where pods that wear the roles' labels are put to try flows; the probes' own when empty.
+        region_label: the pod template label that holds a database pod's region; "" if a cluster label is used instead.
+        namespace: the namespace for test pods; empty means the probe namespace.
     """
 
     roles: tuple[PolicyRole, ...]
@@ -236,18 +232,18 @@ class PolicyPlan:
     namespace: str = ""
 
     def role(self, name: str) -> PolicyRole:
-        """The role of that name. Raises KeyError when there is none."""
+        """Return the role with this name. Raises KeyError if it is unknown."""
         return {role.name: role for role in self.roles}[name]
 
     def labels(self, role: str, region: str) -> dict[str, str]:
-        """The labels that a pod of that role wears in that region."""
-        found = self.role(role)
-        return {found.key: found.value} | (
+        """Return the labels of a pod with this role in this region."""
+        selector = self.role(role)
+        return {selector.key: selector.value} | (
             {self.region_label: region} if role == DATABASE and self.region_label else {}
         )
 
     def ports(self, source: tuple[str, str], target: tuple[str, str]) -> frozenset[int]:
-        """The TCP ports that must be open from a role in a region to another; each is (role, region)."""
+        """Return the TCP ports that must be allowed from source to target, each given as (role, region)."""
         return frozenset(
             port
             for flow in self.allow
@@ -289,24 +285,20 @@ class Waiver:
 
 @dataclass(frozen=True)
 class Plan:
-    """The whole environment as it was designed.
+    """The declared design of an environment.
 
     Attributes:
-        name: the environment's name; disruption must name it.
-        profile: "aws-calico", "azure-cilium" or the user's own word.
-        services_routed: True where service CIDRs are advertised between clusters (Calico), so that a remote
-            ClusterIP must answer; False where it must not be relied on.
-        egress: the host that pods connect to, to prove internet egress; None leaves that check not tested.
-        underlay: the network below the mesh.
-        policy: what network policy is for; None where there is none.
-        external_name: a name outside all clusters that their DNS must resolve.
-        bulk_bytes: size of a bulk transfer between two regions (T-BULK).
-        cross_subnet: packets between nodes of one subnet are not encapsulated (Calico's mode CrossSubnet).
+        name: the environment name, which `--allow-disruption` must repeat.
+        profile: "aws-calico", "azure-cilium" or a custom name.
+        services_routed: service CIDRs are advertised between clusters (Calico), so remote ClusterIPs must be reachable.
+        egress: the target for internet egress probes; None leaves that check not tested.
+        external_name: an external DNS name that every cluster must resolve.
+        bulk_bytes: the size of a bulk transfer between two regions (T-BULK).
+        cross_subnet: traffic within a subnet is not encapsulated (Calico's CrossSubnet mode).
         federation: Calico clusters are federated by RemoteClusterConfigurations.
-        typha: False where Calico runs without Typha.
-        embedded_etcd: the clusters are k3s with embedded etcd; None where the profile decides.
-        scope: what a run must verify to pass the gate.
-        waivers: accepted violations.
+        typha: False if Calico runs without Typha.
+        embedded_etcd: the clusters are k3s with embedded etcd; None means the profile's default.
+        scope: the requirements that a run must verify to pass the gate.
     """
 
     name: str
@@ -335,26 +327,26 @@ class Plan:
         return self.profile == "azure-cilium" if self.embedded_etcd is None else self.embedded_etcd
 
     def region(self, name: str) -> RegionPlan:
-        """The region of that name. Raises KeyError when the plan has none."""
+        """Return the region with this name. Raises KeyError if it is unknown."""
         for region in self.regions:
             if region.name == name:
                 return region
         raise KeyError(name)
 
     def others(self, name: str) -> tuple[RegionPlan, ...]:
-        """Every region but the one named, in plan order."""
+        """Return all regions except the named one, in plan order."""
         return tuple(region for region in self.regions if region.name != name)
 
     def ordered_pairs(self) -> tuple[tuple[RegionPlan, RegionPlan], ...]:
-        """Every (from, to) pair of distinct regions: six for three regions."""
+        """Return every (source, target) pair of distinct regions."""
         return tuple((a, b) for a in self.regions for b in self.regions if a is not b)
 
 
 def mesh_name(region: RegionPlan) -> str:
-    """The name that the other clusters know a cluster by: its own in the mesh, else its region's."""
+    """Return the name by which remote clusters refer to a cluster: `cluster_name`, or else the region name."""
     return region.cluster_name or region.name
 
 
 def regions_by_mesh_name(plan: Plan) -> dict[str, RegionPlan]:
-    """Every region by the name that the other clusters know its cluster by."""
+    """Index the regions by `mesh_name`."""
     return {mesh_name(region): region for region in plan.regions}

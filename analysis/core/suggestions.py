@@ -1,4 +1,4 @@
-"""The name that somebody probably meant."""
+"""Suggest corrections for misspelled names in error messages."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from difflib import get_close_matches
 
 
 def nearest(word: str, known: Iterable[str]) -> str | None:
-    """The known name most like `word`, letter case aside; None when nothing comes near."""
+    """Return the most similar known name, ignoring case, or None if none is close."""
     names = {name.lower(): name for name in known}
     matches = get_close_matches(word.lower(), sorted(names), n=1, cutoff=0.6)
     return names[matches[0]] if matches else None
 
 
 def did_you_mean(word: str, known: Iterable[str]) -> str:
-    """A phrase to append to "no such thing": ``, did you mean 'x'?``, or nothing."""
+    """Return the error message suffix ``, did you mean 'x'?``, or "" if no name is close."""
     name = nearest(word, known)
     return f", did you mean {name!r}?" if name else ""

@@ -1,4 +1,4 @@
-"""What a judge says: an outcome, the reasons for it, and the facts it rests on."""
+"""The result of verifying a requirement, and the rules that derive it from violations and missing facts."""
 
 from __future__ import annotations
 
@@ -10,11 +10,7 @@ from analysis.core.layer import Layer
 
 
 class Outcome(str, Enum):
-    """The result of a requirement in one run.
-
-    The values are the ones written to ``compliance.json``. `rank` orders them so that the worst of several verdicts
-    on one requirement stands.
-    """
+    """The result of a requirement in one run, as written to compliance.json. Members are ordered best to worst."""
 
     MET = "met"
     NOT_APPLICABLE = "not-applicable"
@@ -26,20 +22,19 @@ class Outcome(str, Enum):
 
     @property
     def rank(self) -> int:
-        """Position from harmless (0) to worst."""
+        """The position from best (0) to worst."""
         return list(Outcome).index(self)
 
 
 @dataclass(frozen=True)
 class Finding:
-    """One deviation: where it is, what the plan says, what was seen.
+    """One violation or missing fact.
 
     Attributes:
-        subject: the thing at fault, in the words an engineer would use ("us-east-1/node-2 -> 192.168.70.0/26").
-        expected: what the plan asks for.
-        observed: what the facts show, with addresses.
-        cause: the likely cause, when the facts point at one.
-        layer: where the trouble sits, when the facts show it in another layer than its requirement speaks about.
+        subject: the affected object or path ("us-east-1/node-2 -> 192.168.70.0/26"). Waivers match this text, and root
+            cause analysis extracts region and node names from it.
+        cause: the likely cause, if the facts indicate one.
+        layer: the layer of the fault, if it differs from that of the requirement.
     """
 
     subject: str
@@ -51,20 +46,20 @@ class Finding:
 
 @dataclass(frozen=True)
 class Verdict:
-    """The conclusion of a judge about one requirement.
+    """A judge's result for one requirement.
 
     Attributes:
         outcome: a judge returns met, violated, inconclusive, not applicable or not tested.
-        expected: the promise, in one sentence, with numbers.
-        observed: what was seen, in one sentence, with numbers.
-        findings: the deviations (violated) or the gaps in the facts (inconclusive), most telling first.
-        examined: how many things were judged; a verdict over nothing is never met.
-        cause: the likely cause, for the reader.
-        remedy: what to do about it, when the judge can tell.
-        warnings: remarks that do not change the outcome but belong in the report.
-        layer: where the findings see the trouble, the lowest layer of several; None when one of them does not say.
-        gaps: those findings of a violated verdict that are missing facts and not violations.
-        opt_in: a verdict is not tested only because an optional feature is off; see `not_tested`.
+        expected: the required state, in one sentence with values.
+        observed: the actual state, in one sentence with values.
+        findings: the violations, most significant first, followed by the gaps.
+        examined: the number of objects examined. A verdict with none is never met.
+        cause: the likely cause.
+        remedy: the corrective action, if it depends on the facts.
+        warnings: remarks for the report that do not affect the outcome.
+        layer: the lowest layer among the violations; None if any of them has no layer.
+        gaps: the findings of a violated verdict that are missing facts rather than violations.
+        opt_in: not tested only because an optional feature is off; see `not_tested`.
     """
 
     outcome: Outcome
@@ -93,24 +88,23 @@ def conclude(
     remedy: str | None = None,
     warnings: Sequence[str] = (),
 ) -> Verdict:
-    """Turn what a judge found into a verdict by the rules that hold for every requirement.
+    """Build a verdict from a judge's findings.
 
-    A violation that was positively observed stands even when other facts are missing; without one, a gap in
-    the facts makes the verdict inconclusive; and a judge that had nothing to examine is inconclusive too.
+    The outcome is violated if there is a violation, even if other facts are missing. Otherwise it is inconclusive if
+    there is a gap or nothing was examined, and else met: "9/9 WHAT conform (MEASURED)".
 
     Args:
-        expected: the promise in one sentence.
-        examined: number of things judged, of the kind named by `what` ("node pairs").
-        violations: deviations that were observed.
-        gaps: facts that were needed and could not be had.
-        reference_gaps: gaps in the facts that observations are compared with, such as the list of nodes. With one, no
-            violation stands: "belongs to no node" proves nothing if a cluster's nodes could not be listed.
-        what: plural noun for the things examined.
-        measured: the figure that came nearest to its limit, in words; a verdict that is met tells it, so that a reader
-            sees the margin.
-        cause: likely cause of the violations; by default that of the first.
-        remedy: what to do about them, if that depends on the facts; the default is the remedy in the catalogue.
-        warnings: remarks that leave the outcome as it is.
+        expected: the required state in one sentence.
+        examined: the number of objects examined.
+        violations: observed deviations from the plan.
+        gaps: required facts that are missing.
+        reference_gaps: gaps in reference data, such as the node list. These void all violations: "belongs to no node"
+            proves nothing if a cluster's nodes could not be listed.
+        what: a plural noun phrase for the examined objects ("node pairs").
+        measured: the measurement closest to its limit, so that a met verdict shows the margin.
+        cause: the likely cause; defaults to that of the first violation.
+        remedy: the corrective action, if it depends on the facts; defaults to the remedy in the catalogue.
+        warnings: remarks that do not affect the outcome.
     """
     violated, missing = tuple(violations), tuple(gaps)
     if unread := tuple(reference_gaps):
@@ -137,19 +131,19 @@ def conclude(
             if missing
             else f"there were no {what} to examine"
         )
-        # Cause and remedy are those of a violation, and none was seen.
+        # Cause and remedy apply to violations only.
         return Verdict(Outcome.INCONCLUSIVE, expected, observed, missing, examined, None, None, tuple(warnings))
     observed = f"{examined}/{examined} {what} conform" + (f" ({measured})" if measured else "")
     return Verdict(Outcome.MET, expected, observed, (), examined, None, None, tuple(warnings))
 
 
 def not_applicable(expected: str, reason: str) -> Verdict:
-    """The declared design has no such component. This must follow from the plan alone, never from facts."""
+    """Return the verdict for a component that the design lacks. This must follow from the plan, never from facts."""
     return Verdict(Outcome.NOT_APPLICABLE, expected, reason)
 
 
 def not_tested(expected: str, reason: str, *, opt_in: bool = False) -> Verdict:
-    """The requirement applies, but a section, permission or flag that its check needs is missing.
+    """Return the verdict for an applicable requirement whose check lacks a section, permission or flag.
 
     Args:
         expected: the requirement in one sentence.
@@ -160,17 +154,16 @@ def not_tested(expected: str, reason: str, *, opt_in: bool = False) -> Verdict:
 
 
 def worst(outcomes: Iterable[Outcome]) -> Outcome:
-    """The outcome that stands when several checks speak about one requirement; not covered when none does.
+    """Combine the outcomes of a requirement's checks; not covered if there are none.
 
-    A check that does not apply says nothing beside one that does: a requirement can have a check for each kind of mesh.
+    Not-applicable outcomes count only if there is no other, because a requirement can have one check per CNI.
     """
-    told = list(outcomes)
-    applying = [outcome for outcome in told if outcome is not Outcome.NOT_APPLICABLE]
-    return max(applying or told, key=lambda outcome: outcome.rank, default=Outcome.NOT_COVERED)
+    candidates = list(outcomes)
+    applicable = [outcome for outcome in candidates if outcome is not Outcome.NOT_APPLICABLE]
+    return max(applicable or candidates, key=lambda outcome: outcome.rank, default=Outcome.NOT_COVERED)
 
 
 def _lowest(findings: Sequence[Finding]) -> Layer | None:
-    """The lowest layer that they name, unless one of them names none and leaves that to the requirement."""
     order = list(Layer)
     layers = [finding.layer for finding in findings]
     return None if None in layers else min((layer for layer in layers if layer), key=order.index, default=None)

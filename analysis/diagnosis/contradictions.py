@@ -1,9 +1,7 @@
-"""Where control plane and data path say different things: each alone would send an engineer the wrong way.
+"""Detect region pairs for which control plane state and data path probes disagree.
 
-A control plane that is well while packets are lost hides what is wrong: nobody gets an alarm. Packets that pass while
-the control plane is down live on what was learnt before: routes that a graceful restart keeps, entries that outlive
-their agent. The next change is then an outage. Both are told per direction between two regions, from facts that were
-gathered for the checks, without another look at the environment.
+Packet loss under a healthy control plane raises no alert. Traffic that flows while the control plane is down depends on
+stale forwarding state and fails at the next change. Both are derived from facts that the checks have gathered.
 """
 
 from __future__ import annotations
@@ -33,15 +31,14 @@ NAMED_NODE_PAIRS = 3
 
 @dataclass(frozen=True)
 class Contradiction:
-    """One direction between two regions, or two parties, on which control plane and data path disagree.
+    """A disagreement between control plane and data path. The field names are keys of compliance.json.
 
     Attributes:
         subject: the direction ("us-east-1 -> us-west-1").
-        control: what the control plane says.
-        data: what the data path says.
-        meaning: what is likely behind it.
-        remedy: where to look.
-        between: the two that disagree, in words.
+        control: the control plane state.
+        data: the probe results.
+        meaning: the likely cause.
+        between: the two sources that disagree, for the heading.
     """
 
     subject: str
@@ -54,7 +51,7 @@ class Contradiction:
 
 @dataclass(frozen=True)
 class Observed:
-    """The facts that are compared. Families that were not gathered are left empty: nothing is then said about them."""
+    """The facts to compare. A family that was not gathered is empty and is ignored."""
 
     inventory: Inventory
     addressing: Addressing
@@ -66,7 +63,7 @@ class Observed:
 
 @dataclass
 class _Control:
-    """What the control plane says of a direction: what it holds for good, and what for broken."""
+    """Descriptions of the healthy and failed control plane indicators for one direction."""
 
     well: list[str] = field(default_factory=list)
     down: list[str] = field(default_factory=list)
@@ -74,7 +71,7 @@ class _Control:
 
 @dataclass
 class _Data:
-    """What pods saw in a direction, by pair of nodes."""
+    """The pod probe results for one direction."""
 
     passed: int = 0
     by_pair: defaultdict[tuple[str, str], list[bool]] = field(default_factory=lambda: defaultdict(list))
@@ -82,73 +79,69 @@ class _Data:
 
     @property
     def probed(self) -> int:
-        """Probes that say something."""
+        """The number of conclusive probes."""
         return sum(map(len, self.by_pair.values()))
 
     @property
     def dead_pairs(self) -> list[tuple[str, str]]:
-        """Pairs of nodes between which nothing passes."""
+        """Node pairs for which every probe failed."""
         return [pair for pair, passed in self.by_pair.items() if not any(passed)]
 
     @property
     def dead_protocols(self) -> list[ProbeProtocol]:
-        """Protocols by which nothing passes, while others do."""
+        """Protocols for which every probe failed."""
         return [protocol for protocol, passed in self.by_protocol.items() if not any(passed)]
 
 
 def find_contradictions(plan: Plan, observed: Observed) -> tuple[Contradiction, ...]:
-    """Every direction between two regions on which control plane and data path disagree, in plan order."""
+    """Return the directions between regions in which control plane and data path disagree, in plan order."""
     data = _data(observed.reachability)
-    routed = _Routed(plan, observed)
-    found = []
-    for here, there in plan.ordered_pairs():
-        seen = data.get((here.name, there.name))
-        if seen is None or not seen.probed:
+    remote_routes = _Routed(plan, observed)
+    contradictions = []
+    for local, remote_region in plan.ordered_pairs():
+        results = data.get((local.name, remote_region.name))
+        if results is None or not results.probed:
             continue
-        control = _control(here, there, observed, routed)
-        subject = f"{here.name} -> {there.name}"
-        lost = _lost(here, there, seen)
-        if lost and control.well and not control.down:
-            found.append(
+        control = _control(local, remote_region, observed, remote_routes)
+        subject = f"{local.name} -> {remote_region.name}"
+        loss = _lost(local, remote_region, results)
+        if loss and control.well and not control.down:
+            contradictions.append(
                 Contradiction(
                     subject,
                     listed(control.well, limit=8),
-                    lost,
-                    "packets are lost below what the control plane looks at: in a packet filter, the tunnel or the "
-                    "underlay",
-                    "capture on both nodes' underlay interface and on the tunnel device, and see where packets end",
+                    loss,
+                    "packets are dropped in a packet filter, the tunnel or the underlay",
+                    "capture on the underlay interface and the tunnel device of both nodes to locate the drop",
                 )
             )
-        elif control.down and seen.passed == seen.probed and not routed.by_a_detour(here, there):
-            found.append(
+        elif control.down and results.passed == results.probed and not remote_routes.by_a_detour(local, remote_region):
+            contradictions.append(
                 Contradiction(
                     subject,
                     listed(control.down, limit=8),
-                    f"pods reach each other all the same: {count(seen.passed, 'probe')} of {seen.probed} passed",
-                    "traffic lives on what was learnt before (graceful restart, entries that outlive their agent): "
-                    "new pods, blocks and nodes will not be reached, and what goes will be missed too late",
-                    "bring the control plane back before anything changes: sessions, then the store or reflector",
+                    f"pods are still reachable: {results.passed}/{results.probed} probes passed",
+                    "traffic uses stale forwarding state (graceful restart, or entries that outlive their agent): "
+                    "new pods, blocks and nodes will be unreachable, and deleted ones will not be withdrawn",
+                    "restore the control plane before making changes: sessions, then the kvstore or route reflector",
                 )
             )
-    return tuple(found)
+    return tuple(contradictions)
 
 
-def _lost(here: RegionPlan, there: RegionPlan, seen: _Data) -> str:
-    """What does not pass although it should, in words; "" when nothing is missing."""
-    if not seen.passed:
-        return f"no pod of {here.name} reaches one of {there.name}: 0 of {count(seen.probed, 'probe')} passed"
-    if pairs := seen.dead_pairs:
-        names = (f"{a} -> {b}" for a, b in pairs)
-        return f"nothing passes between the pods of {len(pairs)} of {count(len(seen.by_pair), 'pair')} of nodes: " + (
-            listed(names, limit=NAMED_NODE_PAIRS)
-        )
-    if protocols := seen.dead_protocols:
-        return f"nothing passes by {listed(protocol.value.upper() for protocol in protocols)}, while the rest does"
+def _lost(local: RegionPlan, remote_region: RegionPlan, results: _Data) -> str:
+    """Describe total loss for the direction, a node pair or a protocol; "" if there is none."""
+    if not results.passed:
+        return f"no pod in {local.name} can reach a pod in {remote_region.name}: 0/{results.probed} probes passed"
+    if pairs := results.dead_pairs:
+        names = listed((f"{a} -> {b}" for a, b in pairs), limit=NAMED_NODE_PAIRS)
+        return f"all pod probes failed for {len(pairs)}/{len(results.by_pair)} node pairs: {names}"
+    if protocols := results.dead_protocols:
+        return f"all {listed(protocol.value.upper() for protocol in protocols)} probes failed; other protocols work"
     return ""
 
 
 def _data(matrix: ReachabilityMatrix) -> dict[tuple[str, str], _Data]:
-    """What pods saw, by direction."""
     data: defaultdict[tuple[str, str], _Data] = defaultdict(_Data)
     for source, target, protocol, passed in crossings(matrix):
         direction = data[source.region, target.region]
@@ -159,62 +152,58 @@ def _data(matrix: ReachabilityMatrix) -> dict[tuple[str, str], _Data]:
     return dict(data)
 
 
-def _control(here: RegionPlan, there: RegionPlan, observed: Observed, routed: _Routed) -> _Control:
-    """What the control planes of two regions say of the way from one to the other."""
-    said = _Control()
-    _sessions(here, there, observed, said)
-    _stores(here, there, observed, said)
-    missing = routed.missing(here, there)
+def _control(local: RegionPlan, remote_region: RegionPlan, observed: Observed, remote_routes: _Routed) -> _Control:
+    state = _Control()
+    _sessions(local, remote_region, observed, state)
+    _stores(local, remote_region, observed, state)
+    missing = remote_routes.missing(local, remote_region)
     if missing is not None:
         if missing:
-            said.down.append(f"{count(missing, 'route')} of {here.name}'s nodes to blocks of {there.name} are missing")
+            state.down.append(f"nodes of {local.name} lack {count(missing, 'route')} to blocks of {remote_region.name}")
         else:
-            said.well.append(f"every node of {here.name} has a route to every block of {there.name}")
+            state.well.append(f"every node of {local.name} has a route to every block of {remote_region.name}")
     health = [
         item.reachable
         for item in observed.federation.health
-        if item.region == here.name and item.cluster == mesh_name(there)
+        if item.region == local.name and item.cluster == mesh_name(remote_region)
     ]
     if health and all(health):
-        said.well.append(f"the agents' own health probes reach all nodes of {there.name}")
-    return said
+        state.well.append(f"the agents' health probes reach all nodes of {remote_region.name}")
+    return state
 
 
-def _sessions(here: RegionPlan, there: RegionPlan, observed: Observed, said: _Control) -> None:
+def _sessions(local: RegionPlan, remote_region: RegionPlan, observed: Observed, state: _Control) -> None:
     regions = {node.internal_ip: node.region for node in observed.inventory.nodes if node.internal_ip is not None}
     states = [
         session.established
         for session in observed.routing.sessions
         if session.peer_address is not None
-        and {session.region, regions.get(session.peer_address)} == {here.name, there.name}
+        and {session.region, regions.get(session.peer_address)} == {local.name, remote_region.name}
     ]
     if states and all(states):
-        said.well.append("the BGP sessions between the two are established")
+        state.well.append("the BGP sessions between the regions are established")
     elif states and not any(states):
-        said.down.append("no BGP session between the two is established")
+        state.down.append("no BGP session between the regions is established")
 
 
-def _stores(here: RegionPlan, there: RegionPlan, observed: Observed, said: _Control) -> None:
-    """Agents that read each other's stores; a cluster's one connection says nothing about how packets are forwarded.
-
-    Nor does an agent's connection to a copy of the other store, in its own cluster.
-    """
+def _stores(local: RegionPlan, remote_region: RegionPlan, observed: Observed, state: _Control) -> None:
+    """Only direct agent connections count: cluster-level and KVStoreMesh cache connections do not imply forwarding."""
     links = [
         remote.connected and remote.ready
         for remote in observed.federation.remotes
         if remote.node is not None
         and not remote.cached
-        and remote.region == here.name
-        and remote.remote == mesh_name(there)
+        and remote.region == local.name
+        and remote.remote == mesh_name(remote_region)
     ]
     if links and all(links):
-        said.well.append(f"every agent of {here.name} is connected to the store of {there.name}")
+        state.well.append(f"every agent of {local.name} is connected to the kvstore of {remote_region.name}")
     elif links and not any(links):
-        said.down.append(f"no agent of {here.name} is connected to the store of {there.name}")
+        state.down.append(f"no agent of {local.name} is connected to the kvstore of {remote_region.name}")
 
 
 class _Routed:
-    """By what routes nodes forward to the blocks of other regions."""
+    """The nodes' FIB entries for the IPAM blocks of remote regions."""
 
     def __init__(self, plan: Plan, observed: Observed) -> None:
         self._observed = observed
@@ -225,23 +214,25 @@ class _Routed:
                 tables[route.region, route.node].append(route)
         self._tables = {node: PrefixTable((route.prefix, route) for route in routes) for node, routes in tables.items()}
 
-    def missing(self, here: RegionPlan, there: RegionPlan) -> int | None:
-        """How many routes nodes lack to blocks of the other region; None where no table or no block was seen."""
-        pairs = list(self._pairs(here, there))
+    def missing(self, local: RegionPlan, remote_region: RegionPlan) -> int | None:
+        """Count the (node, remote block) pairs without a route; None if no FIB or no block was observed."""
+        pairs = list(self._pairs(local, remote_region))
         if not pairs:
             return None
         return sum(not any(route.kind == "unicast" for route in table.longest(block.cidr)) for table, block in pairs)
 
-    def by_a_detour(self, here: RegionPlan, there: RegionPlan) -> bool:
-        """Whether BGP brings the routes to the other region by way of a third one, which is how it should be."""
+    def by_a_detour(self, local: RegionPlan, remote_region: RegionPlan) -> bool:
+        """Return whether BGP has failed over to a path through a third region."""
         return any(
-            route.best and route.from_bgp and len(route.as_path) > 1 and route.prefix.subnet_of(there.pod_cidr)
+            route.best and route.from_bgp and len(route.as_path) > 1 and route.prefix.subnet_of(remote_region.pod_cidr)
             for route in self._observed.routing.routes
-            if route.region == here.name
+            if route.region == local.name
         )
 
-    def _pairs(self, here: RegionPlan, there: RegionPlan) -> Iterator[tuple[PrefixTable[FibRoute], RemoteBlock]]:
-        blocks = [block for block in self._blocks.get(here.name, ()) if block.region == there.name]
+    def _pairs(
+        self, local: RegionPlan, remote_region: RegionPlan
+    ) -> Iterator[tuple[PrefixTable[FibRoute], RemoteBlock]]:
+        blocks = [block for block in self._blocks.get(local.name, ()) if block.region == remote_region.name]
         for (region, _), table in self._tables.items():
-            if region == here.name:
+            if region == local.name:
                 yield from ((table, block) for block in blocks)

@@ -1,4 +1,4 @@
-"""Where the policy objects say one thing and packets do another: each alone would send an engineer the wrong way."""
+"""Detect connections whose observed result differs from what the network policy objects predict."""
 
 from __future__ import annotations
 
@@ -13,50 +13,48 @@ from analysis.policy.judges.predicted import Said
 
 
 def find_disagreements(plan: Plan, policies: Policies, enforcement: Enforcement) -> tuple[Contradiction, ...]:
-    """Every pair of parties between whom the objects and the packets disagree.
+    """Return the disagreements between predicted and observed flows, grouped by source and target.
 
-    A flow that is allowed and does not arrive says something about policy only where others find the way between the
-    same nodes; what got through although it is denied says so in any case.
+    An allowed flow that fails counts only if other traffic passes between the same nodes. A denied flow that succeeds
+    always counts.
     """
-    said = Said(plan, policies, enforcement.participants)
-    flows = [tried for tried in flows_of(enforcement) if tried.trial.mode not in IN_TIME and tried.target.healthy]
-    ways = Ways(flows)
-    apart = [tried for tried in flows if _tells(tried, ways) and said.disagrees(tried)]
-    found = []
-    for group in by_pair(apart).values():
-        for fate in (Fate.PASSED, Fate.STOPPED):
-            if alike := [tried for tried in group if tried.fate is fate]:
-                found.append(_contradiction(alike, said))
-    return tuple(found)
+    predicted = Said(plan, policies, enforcement.participants)
+    flows = [flow for flow in flows_of(enforcement) if flow.trial.mode not in IN_TIME and flow.target.healthy]
+    paths = Ways(flows)
+    mismatches = [flow for flow in flows if _tells(flow, paths) and predicted.disagrees(flow)]
+    contradictions = []
+    for group in by_pair(mismatches).values():
+        for result in (Fate.PASSED, Fate.STOPPED):
+            if matching := [flow for flow in group if flow.fate is result]:
+                contradictions.append(_contradiction(matching, predicted))
+    return tuple(contradictions)
 
 
-def _tells(tried: Tried, ways: Ways) -> bool:
-    if tried.fate is Fate.STOPPED:
-        return tried.trial.control is not False and ways.is_open(tried)
-    return tried.fate is Fate.PASSED
+def _tells(flow: Tried, ways: Ways) -> bool:
+    if flow.fate is Fate.STOPPED:
+        return flow.trial.control is not False and ways.is_open(flow)
+    return flow.fate is Fate.PASSED
 
 
-def _contradiction(group: list[Tried], said: Said) -> Contradiction:
+def _contradiction(group: list[Tried], predicted: Said) -> Contradiction:
     first = group[0]
     if first.fate is Fate.PASSED:
         meaning = (
-            "the policy is there and is not enforced: the agent of that node has not programmed it, or the packets "
-            "arrive under another address than their sender's"
+            "the policy exists but is not enforced: the node's agent has not programmed it, or SNAT changes the "
+            "source address"
         )
-        remedy = (
-            "look at the agent's log and at what it has programmed on that node, and at the source that the pod sees"
-        )
+        remedy = "check the agent's log, the rules programmed on the node, and the source address that the pod sees"
     else:
         meaning = (
-            "the engine does not take the other end for what it is: pods of another cluster that it does not know, "
-            "labels that it has not followed, or rules of another that are in front of it"
+            "the policy engine misidentifies the peer (an unknown remote pod, or stale labels), or another packet "
+            "filter drops the traffic first"
         )
-        remedy = "compare what the engine holds of that pod (its address, labels or identity) with the API"
-    places = listed(dict.fromkeys(f"{tried.source.name} -> {tried.target.name}" for tried in group))
-    outcome = "got through" if first.fate is Fate.PASSED else "did not arrive"
-    data = f"{kinds(group)} {outcome} ({places})"
-    return Contradiction(subject(first), _said(first, said), data, meaning, remedy, "policy objects and packets")
+        remedy = "compare the pod's address, labels and identity in the policy engine with the Kubernetes API"
+    pairs = listed(dict.fromkeys(f"{flow.source.name} -> {flow.target.name}" for flow in group))
+    outcome = "was allowed" if first.fate is Fate.PASSED else "was blocked"
+    data = f"{kinds(group)} {outcome} ({pairs})"
+    return Contradiction(subject(first), _said(first, predicted), data, meaning, remedy, "policy objects and packets")
 
 
-def _said(tried: Tried, said: Said) -> str:
-    return f"{called(tried.source)} to {called(tried.target)}, {tried.flow}: {said.told(tried).partition(', yet')[0]}"
+def _said(flow: Tried, predicted: Said) -> str:
+    return f"{called(flow.source)} to {called(flow.target)}, {flow.flow}: {predicted.told(flow).partition(', yet')[0]}"

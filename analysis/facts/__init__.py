@@ -1,10 +1,9 @@
-"""Facts: what was observed, one family per subject, before anybody judges it.
+"""Data model of observed cluster, network and database state, with one family of facts per subject.
 
-Every family is a frozen dataclass that can be written to JSON and read back without loss. `gaps` says what could
-not be observed and why; a judge that needs a missing fact says inconclusive, never met. Facts are the same for
-every CNI: observers translate, checks do not branch.
+Each family is a frozen dataclass that round-trips through JSON. Its `gaps` list what could not be observed; a judge
+that depends on a missing fact returns inconclusive, never met. The model is the same for every CNI.
 
-A region's name is the key of its cluster. Node and pod names are those of the Kubernetes API.
+Clusters are identified by region name, nodes and pods by their Kubernetes names.
 """
 
 from analysis.facts.addressing import Addressing, Block, Pool

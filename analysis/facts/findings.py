@@ -13,29 +13,29 @@ OUTCOME_WORDS = {
     ProbeOutcome.REFUSED: "refused",
     ProbeOutcome.PROHIBITED: "prohibited",
 }
-"""What a reader is told of a probe that did not come through."""
+"""The report text for each failed probe outcome."""
 
 
 def name_nodes(nodes: Collection[NodeKey], inventory: Inventory) -> str:
-    """The nodes in words: "all 4 nodes of us-east-1", or their names where it is not all of a region."""
+    """Summarize nodes as "all 4 nodes of us-east-1", or list their names."""
     return name_members(nodes, ((node.region, node.name) for node in inventory.nodes), "nodes")
 
 
 def gap_findings(gaps: Iterable[Gap], *parts: str) -> list[Finding]:
-    """What could not be observed, as findings of an inconclusive verdict.
+    """Convert gaps to findings.
 
     Args:
-        gaps: of a family of facts.
-        parts: the fields of the family that the verdict rests on; all of them, where none is named.
+        gaps: the gaps of a fact family.
+        parts: the fields of the family that the verdict depends on; none means all.
     """
-    concerning = (gap for gap in gaps if gap.concerns(*parts))
+    relevant = (gap for gap in gaps if gap.concerns(*parts))
     return [
-        Finding(": ".join(filter(None, (gap.region, gap.subject))), "to be observed", gap.error) for gap in concerning
+        Finding(": ".join(filter(None, (gap.region, gap.subject))), "to be observed", gap.error) for gap in relevant
     ]
 
 
 def node_gap(node: Node, what: str, gaps: Iterable[Gap]) -> Finding:
-    """The finding that nothing is known of a node, with the instrument's reason where there is one."""
+    """Return the finding for an unobserved node, with the probe or API error if there is one."""
     reasons: Mapping[bool, list[str]] = {
         True: [gap.error for gap in gaps if node.name in gap.subject],
         False: [gap.error for gap in gaps if gap.region == node.region and node.name not in gap.subject],
@@ -45,6 +45,6 @@ def node_gap(node: Node, what: str, gaps: Iterable[Gap]) -> Finding:
 
 
 def place(endpoint: Endpoint) -> str:
-    """Where a probe starts or ends: "pod on us-east-1-node-2 (192.168.0.130)"."""
+    """Describe a probe endpoint: "pod on us-east-1-node-2 (192.168.0.130)"."""
     node = qualified((endpoint.region, endpoint.node))
     return f"{'node' if endpoint.on_host else 'pod'} on {node} ({endpoint.address})"

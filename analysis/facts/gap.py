@@ -1,4 +1,4 @@
-"""What could not be observed."""
+"""The record of a fact that is missing because a probe or API request failed."""
 
 from __future__ import annotations
 
@@ -7,13 +7,12 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Gap:
-    """Something that should have been observed and was not.
+    """A fact that could not be observed.
 
     Attributes:
-        region: whose fact is missing.
-        subject: what was to be observed ("node us-east-1-node-2: BGP sessions").
-        error: why it could not be had, in the words of the instrument.
-        parts: the fields of the family that it leaves incomplete; any of them, where none is named.
+        subject: the missing fact ("node us-east-1-node-2: BGP sessions").
+        error: the probe or API error.
+        parts: the fields of the fact family that are incomplete; empty means all.
     """
 
     region: str
@@ -22,5 +21,5 @@ class Gap:
     parts: tuple[str, ...] = ()
 
     def concerns(self, *parts: str) -> bool:
-        """Whether it leaves one of these fields incomplete; any field, where none is named."""
+        """Return whether the gap affects one of these fields, or any field if none is given."""
         return not (parts and self.parts) or not set(parts).isdisjoint(self.parts)

@@ -76,7 +76,7 @@ def lab() -> None:
 @click.option("--cockroach", metavar="PROGRAM", help=f"Use CockroachDB instead of PostgreSQL (${COCKROACH_VARIABLE}).")
 def up(profile: str, name: str, **options: Any) -> None:
     """Start a lab and leave it running in the background."""
-    began = time.monotonic()
+    start_time = time.monotonic()
     os.environ.update({variable: options[key] for key, variable in _VARIABLES.items() if options[key] is not None})
     topology = _topology(profile, name, options)
     unsupported = ("kube_assets", "coredns", "cockroach") if topology.real_nodes else ("images", "until")
@@ -87,7 +87,7 @@ def up(profile: str, name: str, **options: Any) -> None:
     # The printed commands must work even if the virtual environment is not active.
     program = "meshproof" if shutil.which("meshproof") else f"{sys.executable} -m meshproof"
     click.echo(
-        f"{name} is up after {time.monotonic() - began:.1f} s: "
+        f"{name} is up after {time.monotonic() - start_time:.1f} s: "
         f"{len(topology.regions)} regions, {len(topology.nodes)} nodes\n\n"
         f"  export KUBECONFIG={folder.admin_kubeconfig}\n"
         f"  kubectl --context {region.name} get pods -A\n"
@@ -212,27 +212,27 @@ def _start(topology: LabTopology, assets: KubeAssets | None, until: str | None) 
     return started
 
 
-def _summary(found: state.Lab) -> dict[str, str]:
+def _summary(instance: state.Lab) -> dict[str, str]:
     from provision.outages.journal import LAB_JOURNAL, Journal
 
     return {
-        "name": found.state.name,
-        "state": found.stage,
-        "profile": found.state.profile,
-        "created": found.state.created,
-        "environment": str(found.folder.environment),
-        "kubeconfig": str(found.folder.admin_kubeconfig),
-        "outage": Journal(found.folder.path / LAB_JOURNAL).summary,
+        "name": instance.state.name,
+        "state": instance.stage,
+        "profile": instance.state.profile,
+        "created": instance.state.created,
+        "environment": str(instance.folder.environment),
+        "kubeconfig": str(instance.folder.admin_kubeconfig),
+        "outage": Journal(instance.folder.path / LAB_JOURNAL).summary,
     }
 
 
-def _description(found: state.Lab) -> dict[str, Any]:
-    entry, stage = Entry(found), found.stage
+def _description(instance: state.Lab) -> dict[str, Any]:
+    entry, stage = Entry(instance), instance.stage
     regions = {}
-    for region in entry.topology.regions if found.state.api else ():
+    for region in entry.topology.regions if instance.state.api else ():
         pods = _pods(entry, region.name) if stage in ("api", "ready") else ()
         regions[region.name] = {
-            "api": found.state.api[region.name],
+            "api": instance.state.api[region.name],
             "nodes": [
                 {"name": node.name, "alias": node.alias, "address": str(node.address), "reflector": node.is_reflector}
                 for node in region.nodes
@@ -247,14 +247,14 @@ def _description(found: state.Lab) -> dict[str, Any]:
                 for pod in pods
             ],
         }
-    summary = _summary(found)
+    summary = _summary(instance)
     return {key: summary[key] for key in ("name", "state", "environment", "kubeconfig", "outage")} | {
         "regions": regions
     }
 
 
 def _pods(entry: Entry, region: str) -> tuple[LabPod, ...]:
-    """The region's pods; none, with a message on standard error, if its API server is unavailable."""
+    """List the region's pods. If its API server is unavailable, print the error and return none."""
     try:
         return entry.pods(region)
     except ProvisionError as error:

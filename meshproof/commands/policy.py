@@ -52,10 +52,10 @@ def _manifests(files: Sequence[str]) -> Iterator[Manifest | Finding]:
     for name in files:
         path = Path(name)
         if name != _STANDARD_INPUT and path.is_dir():
-            inside = sorted(each for each in path.rglob("*") if each.suffix in _SUFFIXES)
-            if not inside:
+            paths = sorted(each for each in path.rglob("*") if each.suffix in _SUFFIXES)
+            if not paths:
                 raise click.UsageError(f"there is no {' or '.join(_SUFFIXES)} file in {name}")
-            yield from (found for each in inside for found in read_manifests(str(each), _text(str(each))))
+            yield from (manifest for each in paths for manifest in read_manifests(str(each), _text(str(each))))
         else:
             yield from read_manifests("standard input" if name == _STANDARD_INPUT else name, _text(name))
 
@@ -73,5 +73,5 @@ def _text(name: str) -> str:
     try:
         return Path(name).read_text(encoding="utf-8")
     except (OSError, UnicodeDecodeError) as error:
-        reason = getattr(error, "strerror", None) or "it is no UTF-8 text"
+        reason = getattr(error, "strerror", None) or "not valid UTF-8"
         raise click.UsageError(f"{name} cannot be read: {reason}") from error

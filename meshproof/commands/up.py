@@ -22,7 +22,7 @@ def up(file: str, until: str) -> None:
     resume, delete = (f"meshproof {verb} {shlex.quote(file)}" for verb in ("up", "down"))
     with pipeline.state.locked(), unwound_by_signals():
         run = pipeline.begin(keep=True, until=until)
-        advice = f"what was created still exists: `{resume}` resumes, `{delete}` deletes it"
+        advice = f"the partial environment still exists: `{resume}` resumes, `{delete}` deletes it"
         try:
             pipeline.up(run, until)
         except ProvisionError as error:
@@ -30,6 +30,6 @@ def up(file: str, until: str) -> None:
         except KeyboardInterrupt:
             sys.stderr.write(f"interrupted; {advice}\n")
             raise
-    then = f"meshproof run {shlex.quote(file)} --allow-disruption {run.environment}"
+    verify = f"meshproof run {shlex.quote(file)} --allow-disruption {run.environment}"
     fields = {"name": run.environment, "completed": until, "expires": run.expires, "kubeconfig": kubeconfig(pipeline)}
-    echo_tables(fields, node_addresses(pipeline), {"next": then if until == ADDONS else resume, "delete": delete})
+    echo_tables(fields, node_addresses(pipeline), {"next": verify if until == ADDONS else resume, "delete": delete})

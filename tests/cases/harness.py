@@ -1,4 +1,4 @@
-"""What the case harnesses share: reading case files, and running the suites' own checks in this process."""
+"""Helpers for data-driven cases: read case files and run the suites' checks in process."""
 
 import importlib
 import inspect
@@ -41,9 +41,9 @@ def judge(requirement, plan, facts, *, without=()):
     fixtures = {"plan": plan, "facts": facts, "require": verdicts.append}
     for check in _checks():
         if requirement in _marked(check, "requirement") and _marked(check, "needs").isdisjoint(without):
-            wanted = inspect.signature(check).parameters
-            if wanted.keys() <= fixtures.keys():
-                check(**{name: fixtures[name] for name in wanted})
+            parameters = inspect.signature(check).parameters
+            if parameters.keys() <= fixtures.keys():
+                check(**{name: fixtures[name] for name in parameters})
     return worst(each.outcome for each in verdicts).value, "; ".join(each.observed for each in verdicts)
 
 

@@ -1,4 +1,4 @@
-"""What the documentation tells people to do can be done."""
+"""The make targets, options, links and examples in the documentation are valid."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ TARGETS = set(re.findall(r"^([a-z-]+):.*## ", MAKEFILE, flags=re.MULTILINE))
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_make_targets_that_are_named_exist(page: Path) -> None:
+def test_documented_make_targets_exist(page: Path) -> None:
     named = set(re.findall(r"(?:`|^|: )make ([a-z-]+)", page.read_text(), flags=re.MULTILINE))
     assert named <= TARGETS
 
@@ -32,21 +32,21 @@ def test_readme_names_the_two_commands() -> None:
     assert {"verify", "test"} <= set(re.findall(r"^make ([a-z-]+)", (ROOT / "README.md").read_text(), re.MULTILINE))
 
 
-def test_every_target_has_its_line_of_help_and_is_phony() -> None:
+def test_every_target_has_help_and_is_phony() -> None:
     rules = set(re.findall(r"^([a-z-]+):", MAKEFILE, flags=re.MULTILINE))
     phony = set(re.search(r"^\.PHONY: (.*)$", MAKEFILE, flags=re.MULTILINE)[1].split())
     assert rules == TARGETS == phony
 
 
 @pytest.mark.parametrize("page", OUTSIDE_THE_MANUAL, ids=lambda page: page.name)
-def test_links_lead_somewhere(page: Path) -> None:
+def test_link_targets_exist(page: Path) -> None:
     """`make docs` checks the links in docs/."""
     links = re.findall(r"\]\(([^)#:]+)(?:#[^)]*)?\)", page.read_text())
     assert [link for link in links if not (page.parent / link).exists()] == []
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_options_that_are_named_exist(page: Path, pytestconfig: pytest.Config) -> None:
+def test_documented_options_exist(page: Path, pytestconfig: pytest.Config) -> None:
     """Every `--option` given to pytest in a command line is one that pytest knows here."""
     commands = re.findall(r"pytest suites/[^\n`]*", page.read_text())
     named = {option for command in commands for option in re.findall(r"(?<=\s)--[a-z-]+", command.partition("$(")[0])}
@@ -55,7 +55,7 @@ def test_options_that_are_named_exist(page: Path, pytestconfig: pytest.Config) -
     assert named <= known
 
 
-def test_the_example_of_contributing_works(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_contributing_example(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     text = (ROOT / "CONTRIBUTING.md").read_text()
     entry, *modules = re.findall(r"^```(?:yaml|python)\n(.*?)^```", text, re.M | re.S)
     example = SimpleNamespace()

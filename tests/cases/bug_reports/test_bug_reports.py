@@ -1,4 +1,4 @@
-"""Inputs from public bug reports: each is parsed, put among the facts of a healthy mesh, and judged.
+"""Inputs from public bug reports: each is parsed, merged into the facts of a healthy mesh, and judged.
 
 There is a function for each `kind` of case. It returns a function from a key of `right` to (value, reason).
 """
@@ -58,51 +58,55 @@ def of_other_nodes(items):
 
 
 def agent(case):
-    mesh, output, where = Recording("azure-cilium"), case["answers"], (AGENT.region, AGENT.node)
-    seen = mesh.federation
+    mesh, output, location = Recording("azure-cilium"), case["answers"], (AGENT.region, AGENT.node)
+    observed = mesh.federation
     if "status" in output:
-        new = [federation.remote_cluster(*where, one) for one in cilium.parse_status(output["status"]).remotes]
-        seen = replace(seen, remotes=(*of_other_nodes(seen.remotes), *new))
+        new = [federation.remote_cluster(*location, entry) for entry in cilium.parse_status(output["status"]).remotes]
+        observed = replace(observed, remotes=(*of_other_nodes(observed.remotes), *new))
     if "health" in output:  # only the nodes that the case lists are replaced
-        listed = cilium.parse_health(output["health"])
-        new = {(AGENT.node, one.name): federation.node_health(*where, one) for one in listed}
-        seen = replace(seen, health=tuple(new.get((one.node, one.name), one) for one in seen.health))
+        parsed = cilium.parse_health(output["health"])
+        new = {(AGENT.node, entry.name): federation.node_health(*location, entry) for entry in parsed}
+        observed = replace(
+            observed, health=tuple(new.get((entry.node, entry.name), entry) for entry in observed.health)
+        )
     if "identities" in output:
-        listed = cilium.parse_identities(output["identities"])
-        new = federation.known_identities(mesh.plan, *where, listed, CLUSTER_ID_SHIFT)
-        seen = replace(seen, identities=(*of_other_nodes(seen.identities), *new))
+        parsed = cilium.parse_identities(output["identities"])
+        new = federation.known_identities(mesh.plan, *location, parsed, CLUSTER_ID_SHIFT)
+        observed = replace(observed, identities=(*of_other_nodes(observed.identities), *new))
     if "store" in output:  # further keys in the etcd of westus
         parts = {"state": answer("{}"), "cache": answer("{}"), "config": answer(output["store"])}
         new = kvstore.counted_content(mesh.plan, "westus", parts, CLUSTER_ID_SHIFT)
-        seen = replace(seen, contents=(*seen.contents, *new))
+        observed = replace(observed, contents=(*observed.contents, *new))
     if "chain" in output:  # what the etcd of westus presents, leaf first
         chain = ["".join(body.split()) for body in output["chain"].split("-----")[2::4]]
-        setting = settings.StoreSetting(seen.settings[0], "", output["trusted"])
-        shown = kvstore.shown_certificate("westus", setting, {"certificate": chain[0], "chain": chain})
-        seen = replace(seen, certificates=(shown, *(one for one in seen.certificates if one.region != "westus")))
-    mesh.federation = seen
+        setting = settings.StoreSetting(observed.settings[0], "", output["trusted"])
+        presented = kvstore.shown_certificate("westus", setting, {"certificate": chain[0], "chain": chain})
+        observed = replace(
+            observed, certificates=(presented, *(entry for entry in observed.certificates if entry.region != "westus"))
+        )
+    mesh.federation = observed
     return mesh.judge
 
 
 def maps(case):
     mesh = Recording("azure-cilium")
     mesh.plan = replace(mesh.plan, encapsulation=type(mesh.plan.encapsulation)(case["encapsulation"]))
-    seen = mesh.forwarding
-    kernel = [route for route in seen.routes if route.node == AGENT.node and route.protocol != "cilium"]
+    observed = mesh.forwarding
+    kernel = [route for route in observed.routes if route.node == AGENT.node and route.protocol != "cilium"]
     try:
-        tunnels = forwarding.read_tunnels(mesh.plan, {name: answer(one) for name, one in case["answers"].items()})
+        tunnels = forwarding.read_tunnels(mesh.plan, {name: answer(entry) for name, entry in case["answers"].items()})
         routes, gaps = forwarding.forwarded(mesh.plan, AGENT, kernel, tunnels), ()
     except ProbeError as error:
         routes, gaps = (), (facts.Gap(AGENT.region, f"node {AGENT.node}: tunnel map", str(error)),)
-    mesh.forwarding = replace(seen, routes=(*of_other_nodes(seen.routes), *routes), gaps=gaps)
+    mesh.forwarding = replace(observed, routes=(*of_other_nodes(observed.routes), *routes), gaps=gaps)
     return mesh.judge
 
 
 def config(case):
     mesh = Recording("azure-cilium")
     api = {"get": lambda path: {"data": case["cilium-config"]}, "items": lambda path: []}
-    seen = [addressing._observe(SimpleNamespace(region=region.name, **api)) for region in mesh.plan.regions]
-    pools, gaps = (tuple(item for one in seen for item in getattr(one, part)) for part in ("pools", "gaps"))
+    observed = [addressing._observe(SimpleNamespace(region=region.name, **api)) for region in mesh.plan.regions]
+    pools, gaps = (tuple(item for entry in observed for item in getattr(entry, part)) for part in ("pools", "gaps"))
     mesh.addressing = replace(mesh.addressing, pools=pools, gaps=gaps)
     return mesh.judge
 
@@ -121,28 +125,28 @@ def aws(case):
     region = mesh.plan.regions[0]
     new = networks_of([region], {region.name: json.loads(case["answers"])})
     for part in ("networks", "route_tables"):
-        kept = (one for one in getattr(mesh.networks, part) if one.region != region.name)
-        mesh.networks = replace(mesh.networks, **{part: (*getattr(new, part), *kept)})
+        others = (entry for entry in getattr(mesh.networks, part) if entry.region != region.name)
+        mesh.networks = replace(mesh.networks, **{part: (*getattr(new, part), *others)})
     return mesh.judge
 
 
 def database(case):
     plan = plan_of((ROOT / "environments/aws-calico.yaml").read_text())
     plan = replace(plan, database=replace(plan.database, must_survive=tuple(case.get("must_survive", ()))))
-    seen, workloads, rows = database_world.cockroachdb(plan), database_world.workloads(plan), case.get("rows", {})
+    observed, workloads, rows = database_world.cockroachdb(plan), database_world.workloads(plan), case.get("rows", {})
 
     def query(statement):
-        return next((found for words, found in rows.items() if words in statement), [])
+        return next((result for fragment, result in rows.items() if fragment in statement), [])
 
     if "SHOW CLUSTER RANGES" in rows:
         placement = statements.placement(query, parse_release("CockroachDB CCL v26.2.0"))
-        seen = replace(seen, placement=placement, goals=statements.goals(query), zones=statements.zones(query))
+        observed = replace(observed, placement=placement, goals=statements.goals(query), zones=statements.zones(query))
     if "gossip_nodes" in rows:  # only the nodes that the case lists are replaced
-        nodes = {node.name: node for node in (*seen.nodes, *statements.nodes(query, datetime.now(UTC)))}
-        seen = replace(seen, nodes=tuple(nodes.values()))
+        nodes = {node.name: node for node in (*observed.nodes, *statements.nodes(query, datetime.now(UTC)))}
+        observed = replace(observed, nodes=tuple(nodes.values()))
     if "command" in case:
         workloads = database_world.change(workloads, "stateful_sets", partial(replace, command=tuple(case["command"])))
-    return partial(judge, plan=plan, facts=SimpleNamespace(database=seen, workloads=workloads))
+    return partial(judge, plan=plan, facts=SimpleNamespace(database=observed, workloads=workloads))
 
 
 def environment(case):
@@ -151,12 +155,12 @@ def environment(case):
 
 
 def troubleshoot(case):
-    return {"clusters": (",".join(one.remote for one in kvstoremesh.parse_report(case["answer"])), "")}.get
+    return {"clusters": (",".join(entry.remote for entry in kvstoremesh.parse_report(case["answer"])), "")}.get
 
 
 def mesh_settings(case):
-    (found,) = settings.read_settings(AGENT, "".join(f"\x1d{name}\n{text}" for name, text in case["files"].items()))
-    return {"addresses": (",".join(map(str, found.fact.addresses)), "")}.get
+    (result,) = settings.read_settings(AGENT, "".join(f"\x1d{name}\n{text}" for name, text in case["files"].items()))
+    return {"addresses": (",".join(map(str, result.fact.addresses)), "")}.get
 
 
 KINDS = {

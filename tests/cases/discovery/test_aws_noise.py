@@ -17,10 +17,12 @@ HEALTHY = json.loads(read_case(HERE.parent / "bug_reports/controls/aws-one-subne
 
 def facts_with(added):
     region = aws_calico("demo").plan.regions[0]
-    found = networks_of([region], {region.name: {kind: items + added.get(kind, []) for kind, items in HEALTHY.items()}})
-    return replace(found, route_tables=tuple(table for table in found.route_tables if table.subnets))
+    networks = networks_of(
+        [region], {region.name: {kind: items + added.get(kind, []) for kind, items in HEALTHY.items()}}
+    )
+    return replace(networks, route_tables=tuple(table for table in networks.route_tables if table.subnets))
 
 
 @pytest.mark.parametrize("name", NOISE)
-def test_the_facts_stay_the_same(name):
+def test_noise_does_not_change_facts(name):
     assert facts_with(NOISE[name]) == facts_with({})

@@ -34,15 +34,15 @@ def for_region(case, plan, index):
 
 
 class FakeCluster:
-    """The reading half of `kube.cluster.Cluster`, for the region at `index` in the plan."""
+    """The read methods of `kube.cluster.Cluster`, for the region at `index` in the plan."""
 
     def __init__(self, case, plan, index, ca):
         self.region = plan.regions[index].name
         self.namespace = plan.database.namespace(self.region)
         self.case = for_region(case, plan, index)
         self.pems = {"ca certificate": ca.pem, "ca key": ca.key_pem}
-        for name, wanted in self.case["certificates"].items():
-            issued = ca.issue(wanted["subject"], names=wanted.get("names", ()), days=wanted["days"])
+        for name, spec in self.case["certificates"].items():
+            issued = ca.issue(spec["subject"], names=spec.get("names", ()), days=spec["days"])
             self.pems |= {f"{name} certificate": issued.certificate, f"{name} key": issued.key}
         self.objects, self.database_pods = [], []
         self._add("Namespace", "", self.namespace, {})

@@ -67,8 +67,10 @@ def decide(case, flow):
 
 
 def corefile(case, _):
-    read = coredns.load(list(case["pieces"].items()))
-    return "refused" if read.errors else "remark" if read.problems else "clean", "; ".join(map(str, read.problems))
+    parsed = coredns.load(list(case["pieces"].items()))
+    return "refused" if parsed.errors else "remark" if parsed.problems else "clean", "; ".join(
+        map(str, parsed.problems)
+    )
 
 
 def fake_mesh(case):
@@ -82,17 +84,17 @@ def fake_mesh(case):
 def database(case, requirement):
     plan, mesh, clusters = fake_mesh(case)
     secrets, gaps = observe_secrets(mesh, plan.database, [CA.certificate])
-    files, more = observe_files(mesh, [pod for each in clusters for pod in list_members(each, plan.database)])
+    files, file_gaps = observe_files(mesh, [pod for each in clusters for pod in list_members(each, plan.database)])
     presented = tuple(handshake(plan, each) for each in clusters if each.database_pods)
     tls = Tls(
-        datetime.now(UTC), tuple(describe([CA.certificate])), secrets, files, presented=presented, gaps=gaps + more
+        datetime.now(UTC), tuple(describe([CA.certificate])), secrets, files, presented=presented, gaps=gaps + file_gaps
     )
     facts = SimpleNamespace(database=self_report(clusters), workloads=observe_database_workloads(mesh, None), tls=tls)
     return judge(requirement, plan, facts)
 
 
 def self_report(clusters):
-    """What the database would say of its nodes: stated by the case, not observed."""
+    """Build the database's node list from the values in the case."""
     nodes = tuple(
         DatabaseNode(
             name=str(n),
@@ -117,22 +119,22 @@ def handshake(plan, cluster):
 def dns(case, requirement):
     plan, mesh, clusters = fake_mesh(case)
     results = dict(mesh.each_region(lambda cluster: list_dns(cluster, plan)))
-    listed = {region: read for region, read in results.items() if not isinstance(read, Exception)}
+    by_region = {region: parsed for region, parsed in results.items() if not isinstance(parsed, Exception)}
     facts = Dns(
-        configurations=tuple(read.configuration for read in listed.values()),
-        servers=tuple(each for read in listed.values() for each in read.servers),
-        frontends=tuple(each for read in listed.values() for each in read.frontends),
-        responses=tuple(dns_answers(plan, clusters, listed)),
+        configurations=tuple(parsed.configuration for parsed in by_region.values()),
+        servers=tuple(each for parsed in by_region.values() for each in parsed.servers),
+        frontends=tuple(each for parsed in by_region.values() for each in parsed.frontends),
+        responses=tuple(dns_answers(plan, clusters, by_region)),
         namespaces=tuple((each.region, (each.namespace,)) for each in clusters),
         gaps=(
-            *(Gap(region, "DNS configuration", str(results[region])) for region in results if region not in listed),
-            *(gap for read in listed.values() for gap in read.gaps),
+            *(Gap(region, "DNS configuration", str(results[region])) for region in results if region not in by_region),
+            *(gap for parsed in by_region.values() for gap in parsed.gaps),
         ),
     )
     return judge(requirement, plan, SimpleNamespace(dns=facts))
 
 
-def dns_answers(plan, clusters, listed):
+def dns_answers(plan, clusters, by_region):
     """An upstream answers over the protocols for which some Service has a port at its address."""
     listeners = {
         (address, port["port"], port["protocol"].lower())
@@ -141,9 +143,9 @@ def dns_answers(plan, clusters, listed):
         for address in re.findall(r"\d+\.\d+\.\d+\.\d+", json.dumps(service))
         for port in service["spec"]["ports"]
     }
-    for region in listed:
+    for region in by_region:
         pod = SimpleNamespace(endpoint=Endpoint(region, "node-0", "probe", IPv4Address("192.168.0.200")))
-        for query in questions_of(plan, region, listed, databases=False):
+        for query in questions_of(plan, region, by_region, databases=False):
             served = not query.direct or (str(query.server), query.port, query.protocol.value) in listeners
             answer = {"outcome": "open", "code": "NXDOMAIN"} if served else {"outcome": "dropped"}
             yield read_answer(pod, query, {**answer, "seconds": 0.01, "detail": ""})
@@ -154,11 +156,11 @@ KINDS = {kind.__name__: kind for kind in (policy, corefile, database, dns)}
 
 def cases():
     for path in sorted(HERE.glob("*-*.yaml")):
-        own = read_case(path)
-        case = merged(BASE, own)
+        overrides = read_case(path)
+        case = merged(BASE, overrides)
         yield as_param(path.stem, case)
-        if "twin" in own:
-            yield as_param(f"{path.stem}-twin", merged({**case, "right": {}, "xfail": ""}, own["twin"]))
+        if "twin" in overrides:
+            yield as_param(f"{path.stem}-twin", merged({**case, "right": {}, "xfail": ""}, overrides["twin"]))
 
 
 @pytest.mark.parametrize("case", list(cases()))
@@ -176,6 +178,6 @@ def test_field_file(case):
         (database, "SEC-TLS", (3, 4, 6, 7, 8, 9, 10, 11, 12)),
     ],
 )
-def test_the_base_is_healthy(kind, area, numbers):
+def test_base_case_is_healthy(kind, area, numbers):
     results = {number: kind(BASE, f"{area}-{number:03}") for number in numbers}
     assert {number: result for number, result in results.items() if result[0] != "met"} == {}

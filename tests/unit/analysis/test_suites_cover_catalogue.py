@@ -1,4 +1,4 @@
-"""Checks and catalogue agree: no check speaks of an unknown requirement, and every requirement has a check."""
+"""Every check refers to a known requirement, and every requirement has a check."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def checks():
                 yield name, ast.get_docstring(node), marks["pytest.mark.requirement"], set(marks["pytest.mark.needs"])
 
 
-def test_every_check_speaks_of_one_known_requirement():
+def test_every_check_has_one_known_requirement():
     known = {requirement.id for requirement in load_catalogue().requirements}
     for name, _, marks, _ in checks():
         assert len(marks) == 1, name
@@ -51,13 +51,13 @@ def test_every_requirement_has_a_check_wherever_it_applies(profile):
     assert checked == {requirement.id for requirement in known.requirements if not requirement.unavailable(fleet)}
 
 
-def test_checks_need_capabilities_that_there_are():
+def test_needs_markers_name_known_capabilities():
     known = {capability.value for capability in Capability}
     for name, _, _, needs in checks():
         assert needs <= known, name
 
 
-def test_checks_do_not_ask_which_cni_or_provider_it_is():
+def test_checks_do_not_branch_on_cni_or_provider():
     for path in sorted(SUITES.glob("*/test_*.py")):
         names = {node.attr for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.Attribute)}
         assert not names & {"cni", "provider", "profile"}, path

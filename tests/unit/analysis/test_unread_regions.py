@@ -1,4 +1,4 @@
-"""Every check, over recorded facts of which one region's part could not be read: nothing becomes violated."""
+"""Missing facts for one region or node never turn a met verdict into a violation."""
 
 from dataclasses import fields, replace
 from functools import cache
@@ -41,10 +41,12 @@ def recorded(profile):
 
 
 def without(facts, region):
-    """DNS answers about the region stay: other clusters ask for its names all the same."""
+    """Remove a region's facts, except DNS responses: other clusters still query its records."""
     names = {field.name for field in fields(facts)} - {"responses", "gaps"}
-    kept = {name: tuple(one for one in getattr(facts, name) if getattr(one, "region", "") != region) for name in names}
-    return replace(facts, **kept, gaps=(Gap(region, "objects", "the API did not answer"),))
+    remaining = {
+        name: tuple(item for item in getattr(facts, name) if getattr(item, "region", "") != region) for name in names
+    }
+    return replace(facts, **remaining, gaps=(Gap(region, "objects", "the API did not answer"),))
 
 
 @pytest.mark.parametrize("family", LISTED)
@@ -66,6 +68,8 @@ def flipped(plan, judged, family, partial):
 def test_an_unread_node_flips_no_verdict(profile, family):
     plan, facts, judged = recorded(profile)
     node, part = facts["inventory"].nodes[0], {"components": "datapaths", "underlay": "traces"}[family]
-    kept = tuple(one for one in getattr(facts[family], part) if getattr(one, "source", one).node != node.name)
+    remaining = tuple(item for item in getattr(facts[family], part) if getattr(item, "source", item).node != node.name)
     gap = Gap(node.region, f"node {node.name}", "the stream broke", (part,))
-    assert flipped(plan, judged, family, facts | {family: replace(facts[family], **{part: kept}, gaps=(gap,))}) == []
+    assert (
+        flipped(plan, judged, family, facts | {family: replace(facts[family], **{part: remaining}, gaps=(gap,))}) == []
+    )

@@ -1,4 +1,4 @@
-"""How long a database is waited for: until it is whole, comes no nearer to it, or cannot be."""
+"""The wait for the database ends on full replication, a stall, a timeout or a partition."""
 
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
@@ -15,103 +15,103 @@ from storage.run_folder import Run
 
 PLAN = aws_calico("unit").plan
 EAST, CENTRE, WEST = (region.name for region in PLAN.regions)
-CUT_OFF = Cuts(frozenset({frozenset((EAST, WEST)), frozenset((CENTRE, WEST))}))
+WEST_ISOLATED = Cuts(frozenset({frozenset((EAST, WEST)), frozenset((CENTRE, WEST))}))
 
 
-class Starting:
-    """Tells one thing after the other that is missing; the last one again and again."""
+class FakeDatabase:
+    """Returns the given statuses in turn, then repeats the last."""
 
     def __init__(self, *missing):
         self.missing = list(missing)
-        self.asked = 0
+        self.polls = 0
 
     def close(self):
         pass
 
     def whole(self):
-        self.asked += 1
+        self.polls += 1
         return self.missing.pop(0) if len(self.missing) > 1 else self.missing[0]
 
 
 @pytest.fixture(autouse=True)
-def quick(monkeypatch):
-    monkeypatch.setattr(database_readiness, "LOOK_EVERY", 0.01)
-    monkeypatch.setattr(database_readiness, "DOUBT_AFTER", timedelta(seconds=0.05))
-    monkeypatch.setattr(database_readiness, "STUCK_AFTER", timedelta(seconds=0.2))
+def short_timeouts(monkeypatch):
+    monkeypatch.setattr(database_readiness, "POLL_INTERVAL", 0.01)
+    monkeypatch.setattr(database_readiness, "PARTITION_CHECK_DELAY", timedelta(seconds=0.05))
+    monkeypatch.setattr(database_readiness, "STALL_TIMEOUT", timedelta(seconds=0.2))
 
 
-def test_a_database_that_is_whole_is_not_waited_for():
-    whole = Starting("")
-    assert await_whole(whole) == ""
-    assert whole.asked == 1
+def test_healthy_database_is_polled_once():
+    database = FakeDatabase("")
+    assert await_whole(database) == ""
+    assert database.polls == 1
 
 
-def test_one_that_comes_nearer_is_waited_for():
-    assert await_whole(Starting("nobody answers", "no primary", "no standby", "")) == ""
+def test_waits_while_status_changes():
+    assert await_whole(FakeDatabase("no response", "no primary", "no standby", "")) == ""
 
 
-def test_one_that_stays_as_it_is_is_looked_at_as_it_is():
-    assert await_whole(Starting("no primary", "no standby")) == "no standby"
+def test_stops_on_stall():
+    assert await_whole(FakeDatabase("no primary", "no standby")) == "no standby"
 
 
-def test_one_that_never_comes_to_an_end_is_given_up(monkeypatch):
-    monkeypatch.setattr(database_readiness, "WHOLE_WITHIN", timedelta(seconds=0.3))
-    assert await_whole(Starting(*map(str, range(10_000)))).isdigit()
+def test_stops_on_timeout(monkeypatch):
+    monkeypatch.setattr(database_readiness, "REPLICATION_TIMEOUT", timedelta(seconds=0.3))
+    assert await_whole(FakeDatabase(*map(str, range(10_000)))).isdigit()
 
 
-def test_one_that_cannot_become_whole_is_not_waited_for(monkeypatch):
-    monkeypatch.setattr(database_readiness, "STUCK_AFTER", timedelta(hours=1))
-    assert await_whole(Starting("no primary"), lambda: True) == "no primary"
+def test_stops_on_abort(monkeypatch):
+    monkeypatch.setattr(database_readiness, "STALL_TIMEOUT", timedelta(hours=1))
+    assert await_whole(FakeDatabase("no primary"), lambda: True) == "no primary"
 
 
-def test_whether_it_can_is_asked_of_one_that_takes_its_time_only():
-    def unasked():
-        raise AssertionError("nobody has waited yet")
+def test_abort_check_is_delayed():
+    def should_abort():
+        raise AssertionError("called before the delay")
 
-    assert await_whole(Starting("no standby", ""), unasked) == ""
+    assert await_whole(FakeDatabase("no standby", ""), should_abort) == ""
 
 
 @pytest.fixture
 def wait(tmp_path, monkeypatch):
-    """Waits as one process of a run does, for a database that lacks these things and regions that are cut so."""
+    """Call `settle` with the given statuses and partitions; return its result and the number of polls."""
     run = Run("run", tmp_path, datetime.now(UTC))
     run.facts.mkdir()
 
-    def wait(missing, cuts, capabilities=frozenset({Capability.DATABASE})):
-        found = Starting(*missing)
-        monkeypatch.setattr(factory, "open_database", lambda *_: found)
+    def wait(missing, partitions, capabilities=frozenset({Capability.DATABASE})):
+        database = FakeDatabase(*missing)
+        monkeypatch.setattr(factory, "open_database", lambda *_: database)
         mesh = SimpleNamespace(fleet=Fleet(PLAN, "double", (), capabilities))
-        return settle(run, mesh, None, lambda: cuts), found.asked
+        return settle(run, mesh, None, lambda: partitions), database.polls
 
     return wait
 
 
-def test_where_a_region_is_cut_off_it_is_said_why_nobody_waits(wait):
-    told, _ = wait(["no primary"], CUT_OFF)
-    assert f"({EAST} and {CENTRE}; {WEST})" in told
-    assert told.endswith("cannot be whole: no primary")
+def test_reports_partition(wait):
+    reason, _ = wait(["no primary"], WEST_ISOLATED)
+    assert f"({EAST} and {CENTRE}; {WEST})" in reason
+    assert reason.endswith("cannot be fully replicated: no primary")
 
 
-def test_nobody_waits_for_what_another_process_has_waited_for(wait):
-    told, _ = wait(["no primary"], CUT_OFF)
-    assert wait(["no primary"], CUT_OFF) == (told, 0)
+def test_result_is_shared_between_processes(wait):
+    reason, _ = wait(["no primary"], WEST_ISOLATED)
+    assert wait(["no primary"], WEST_ISOLATED) == (reason, 0)
 
 
 @pytest.mark.parametrize(
-    ("missing", "cuts"),
+    ("missing", "partitions"),
     [
-        ([""], CUT_OFF),  # whoever lets the database through, and no probes, has a database
+        ([""], WEST_ISOLATED),  # policy may block the probes but allow database traffic
         (["no standby", ""], Cuts()),
         (["no standby"], Cuts()),
-        (["no standby"], Cuts(frozenset({frozenset((EAST, WEST))}))),  # there is a way left, by the third
+        (["no standby"], Cuts(frozenset({frozenset((EAST, WEST))}))),  # still connected through the third region
     ],
-    ids=["whole", "starting", "stuck", "one pair"],
+    ids=["healthy", "starting", "stuck", "one pair"],
 )
-def test_where_nothing_speaks_against_it_a_database_is_waited_for_and_looked_at(wait, missing, cuts):
-    told, asked = wait(missing, cuts)
-    assert told == ""
-    assert asked >= len(missing)
+def test_no_error_unless_partition_blocks_replication(wait, missing, partitions):
+    reason, polls = wait(missing, partitions)
+    assert reason == ""
+    assert polls >= len(missing)
 
 
-def test_where_nobody_may_log_in_nobody_waits(wait):
-    assert wait(["no primary"], CUT_OFF, frozenset()) == ("", 0)
+def test_no_wait_without_credentials(wait):
+    assert wait(["no primary"], WEST_ISOLATED, frozenset()) == ("", 0)

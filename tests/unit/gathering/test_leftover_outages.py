@@ -1,4 +1,4 @@
-"""A run heals what an earlier one left broken before it looks at anything, and its own at the end."""
+"""A run rolls back leftover outages before it deploys probes, and again at teardown."""
 
 from types import SimpleNamespace
 
@@ -7,39 +7,39 @@ import pytest
 from gathering import live as source
 from provision.outages import OutageError
 from provision.progress import NoProgress
-from tests.unit.gathering.test_live import did, run
+from tests.unit.gathering.test_live import calls, run
 from tests.unit.gathering.test_live import source as live_source
 
-__all__ = ["did", "run"]  # fixtures of the neighbour
+__all__ = ["calls", "run"]  # fixtures from test_live
 
 
 @pytest.fixture
-def journal(did, monkeypatch):
-    """The environment's journal, which notes that it was healed."""
-    found = SimpleNamespace(heal=lambda: did.append("heal"), heal_abandoned=lambda: did.append("heal"))
-    monkeypatch.setattr(source, "journal_of", lambda fleet: found)
-    return found
+def journal(calls, monkeypatch):
+    """A fake journal that records heal calls."""
+    fake = SimpleNamespace(heal=lambda: calls.append("heal"), heal_abandoned=lambda: calls.append("heal"))
+    monkeypatch.setattr(source, "journal_of", lambda fleet: fake)
+    return fake
 
 
 @pytest.mark.usefixtures("journal")
-@pytest.mark.parametrize(("keep", "ending"), [(False, ["heal", "remove", "down"]), (True, ["heal"])])
-def test_healing_comes_first_at_both_ends(run, did, keep, ending):
-    live = live_source(did, keep=keep)
+@pytest.mark.parametrize(("keep", "teardown"), [(False, ["heal", "remove", "down"]), (True, ["heal"])])
+def test_heals_first_in_setup_and_teardown(run, calls, keep, teardown):
+    live = live_source(calls, keep=keep)
     live.open(run, NoProgress())
-    began = [step for step in did if step != "lasting"]
-    assert began == ["up", "heal", "preflight", "sweep", "place", "listening"]
-    seen = len(did)
+    setup = [step for step in calls if step != "lasting"]
+    assert setup == ["up", "heal", "preflight", "sweep", "place", "listening"]
+    setup_count = len(calls)
     live.close(run)
-    assert did[seen:] == ending
+    assert calls[setup_count:] == teardown
 
 
-def test_an_outage_that_is_under_way_stops_the_run_before_it_looks(run, did, journal):
+def test_active_outage_aborts_setup(run, calls, journal):
     def refuse():
         raise OutageError("an outage is under way")
 
     journal.heal = refuse
-    live = live_source(did)
+    live = live_source(calls)
     with pytest.raises(OutageError):
         live.open(run, NoProgress())
     live.close(run)
-    assert did == ["up", "heal", "down"]
+    assert calls == ["up", "heal", "down"]

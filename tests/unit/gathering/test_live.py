@@ -1,4 +1,4 @@
-"""A live environment: probes are placed while it becomes ready, and all of it goes whatever went wrong."""
+"""Setup and teardown of a live environment and its probe pods, including after errors."""
 
 from __future__ import annotations
 
@@ -30,22 +30,22 @@ PLAN = aws_calico("double").plan
 FLEET = Fleet(PLAN, "double", tuple(ClusterHandle(r.name, "/nowhere", r.name) for r in PLAN.regions), frozenset())
 
 
-class DoubleProvider:
+class FakeProvider:
     name = "double"
 
-    def __init__(self, did: list[str], problem: str = "") -> None:
-        self.did = did
+    def __init__(self, calls: list[str], problem: str = "") -> None:
+        self.calls = calls
         self.problem = problem
         self.needs = None
 
     def up(self, environment, *, folder, progress, needs):
         assert folder.is_dir()
         self.needs = needs
-        self.did.append("up")
+        self.calls.append("up")
         return FLEET
 
     def lasting(self, environment, *, progress, needs):
-        self.did.append("lasting")
+        self.calls.append("lasting")
         return environment
 
     def wait_ready(self, fleet, within):
@@ -53,7 +53,7 @@ class DoubleProvider:
             raise ProvisionError(self.problem)
 
     def down(self, fleet):
-        self.did.append("down")
+        self.calls.append("down")
 
 
 @pytest.fixture
@@ -63,41 +63,41 @@ def run(tmp_path, monkeypatch) -> Run:
 
 
 @pytest.fixture
-def did(monkeypatch) -> list[str]:
-    """What was done, in order, with probes that need no cluster."""
-    did: list[str] = []
-    placed = ProbeSet("run-1", "meshproof", "2030-01-01T00:00:00+00:00", ())
+def calls(monkeypatch) -> list[str]:
+    """Stub the probe deployment functions and return the list that records their calls."""
+    calls: list[str] = []
+    deployed = ProbeSet("run-1", "meshproof", "2030-01-01T00:00:00+00:00", ())
 
-    def note(what: str, result: object = None) -> Callable[..., object]:
-        return lambda *_: (did.append(what), result)[1]
+    def stub(name: str, result: object = None) -> Callable[..., object]:
+        return lambda *_: (calls.append(name), result)[1]
 
-    monkeypatch.setattr(preflight, "check", note("preflight"))
-    monkeypatch.setattr(deploy, "sweep", note("sweep"))
-    monkeypatch.setattr(deploy, "place", note("place", placed))
-    monkeypatch.setattr(deploy, "wait_ready", note("listening", placed))
-    monkeypatch.setattr(deploy, "remove", note("remove"))
+    monkeypatch.setattr(preflight, "check", stub("preflight"))
+    monkeypatch.setattr(deploy, "sweep", stub("sweep"))
+    monkeypatch.setattr(deploy, "place", stub("place", deployed))
+    monkeypatch.setattr(deploy, "wait_ready", stub("listening", deployed))
+    monkeypatch.setattr(deploy, "remove", stub("remove"))
     monkeypatch.setattr(Mesh, "each_region", lambda *_: [])
-    return did
+    return calls
 
 
-def source(did: list[str], problem: str = "", **options) -> LiveSource:
-    made = LiveSource(resolve_environment("lab"), **options)
-    made.provider = DoubleProvider(did, problem)
-    return made
+def source(calls: list[str], problem: str = "", **options) -> LiveSource:
+    live = LiveSource(resolve_environment("lab"), **options)
+    live.provider = FakeProvider(calls, problem)
+    return live
 
 
-def test_probes_are_placed_and_everything_is_removed_in_turn(run, did):
-    live = source(did)
+def test_setup_and_teardown_order(run, calls):
+    live = source(calls)
     assert live.open(run, NoProgress()) == FLEET
-    assert did == ["up", "preflight", "sweep", "place", "listening"]
+    assert calls == ["up", "preflight", "sweep", "place", "listening"]
     assert json.loads(run.probes.read_text())["run"] == "run-1"
     live.close(run)
-    assert did[5:] == ["remove", "down"]
+    assert calls[5:] == ["remove", "down"]
     live.close(run)
-    assert did[5:] == ["remove", "down"]
+    assert calls[5:] == ["remove", "down"]
 
 
-def test_the_provider_knows_what_the_selected_checks_need(run, did):
+def test_passes_required_capabilities_to_provider(run, calls):
     checks = (
         SelectedCheck("a", "DB-FORM-001", True, frozenset({Capability.DATABASE})),
         SelectedCheck("b", None, True, frozenset({Capability.BGP})),
@@ -105,84 +105,84 @@ def test_the_provider_knows_what_the_selected_checks_need(run, did):
     )
     run.selection.mkdir()
     (run.selection / "main.json").write_text(to_json(Selection(checks)))
-    live = source(did)
+    live = source(calls)
     live.open(run, NoProgress())
     live.close(run)
     assert live.provider.needs == {Capability.DATABASE, Capability.BGP}
 
 
-def test_how_often_the_instrument_was_tried_again_is_left_for_the_report(run, did, monkeypatch):
+def test_records_retry_count(run, calls, monkeypatch):
     monkeypatch.setattr(Mesh, "retries", 3)
-    live = source(did)
+    live = source(calls)
     live.open(run, NoProgress())
     live.close(run)
     assert instrument_retries(run) == 3
 
 
-def test_a_database_that_cannot_be_whole_is_not_asked_and_what_clusters_hold_of_it_is(run, did, monkeypatch):
+def test_partition_blocks_only_database_family(run, calls, monkeypatch):
     waited = []
-    monkeypatch.setattr(database_readiness, "settle", lambda *_: waited.append("for it") or "a region is cut off")
-    live = source(did)
+    monkeypatch.setattr(database_readiness, "settle", lambda *_: waited.append("database") or "a region is isolated")
+    live = source(calls)
     live.open(run, NoProgress())
     for family in ("inventory", "workloads", "tls"):
         live.settle(family, run, FLEET, Cuts)
-    assert waited == ["for it"] * 2
-    with pytest.raises(RequirementInconclusive, match="a region is cut off"):
+    assert waited == ["database"] * 2
+    with pytest.raises(RequirementInconclusive, match="a region is isolated"):
         live.settle("database", run, FLEET, Cuts)
     live.close(run)
 
 
-def test_probes_that_cannot_be_removed_do_not_keep_the_environment_up(run, did, monkeypatch):
-    live = source(did)
+def test_teardown_continues_after_probe_removal_error(run, calls, monkeypatch):
+    live = source(calls)
     live.open(run, NoProgress())
     monkeypatch.setattr(deploy, "remove", lambda *_: (_ for _ in ()).throw(ProbeError("not allowed")))
     with pytest.raises(ProbeError, match="not allowed"):
         live.close(run)
-    assert did[-1] == "down"
+    assert calls[-1] == "down"
 
 
-def test_a_missing_right_is_a_users_error(run, did, monkeypatch):
+def test_missing_permission_is_provision_error(run, calls, monkeypatch):
     def refuse(_mesh: object) -> None:
         raise MissingPermissions("eu: the verifier may not\n  list nodes at the cluster scope")
 
     monkeypatch.setattr(preflight, "check", refuse)
-    live = source(did)
+    live = source(calls)
     with pytest.raises(ProvisionError, match="may not\n  list nodes"):
         live.open(run, NoProgress())
     live.close(run)
-    assert did == ["up", "down"]
+    assert calls == ["up", "down"]
 
 
-def test_an_environment_that_does_not_become_ready_is_told(run, did):
-    live = source(did, problem="no route to 192.168.0.0/26")
+def test_reports_readiness_error(run, calls):
+    live = source(calls, problem="no route to 192.168.0.0/26")
     with pytest.raises(ProvisionError, match="no route"):
         live.open(run, NoProgress())
     live.close(run)
-    assert did[-2:] == ["remove", "down"]
+    assert calls[-2:] == ["remove", "down"]
 
 
-def test_what_is_kept_is_made_to_last_and_left_alone(run, did):
-    live = source(did, keep=True)
+def test_keep_skips_teardown(run, calls):
+    live = source(calls, keep=True)
     live.open(run, NoProgress())
     live.close(run)
-    assert did == ["lasting", "up", "preflight", "sweep", "place", "listening"]
+    assert calls == ["lasting", "up", "preflight", "sweep", "place", "listening"]
 
 
-def test_leave_to_disrupt_is_in_the_fleet(run, did):
-    live = source(did, disruption="double")
+def test_allow_disruption_adds_capability(run, calls):
+    live = source(calls, disruption="double")
     assert {capability.value for capability in live.open(run, NoProgress()).capabilities} == {"disruption"}
 
 
-def test_leave_to_disrupt_another_environment_is_refused(run, did):
+def test_rejects_allow_disruption_for_other_environment(run, calls):
     with pytest.raises(ProvisionError, match="another environment"):
-        source(did, disruption="production").open(run, NoProgress())
+        source(calls, disruption="production").open(run, NoProgress())
 
 
-def test_a_dead_environment_explains_probes_that_fail(run, did, monkeypatch):
+def test_environment_error_takes_precedence_over_probe_error(run, calls, monkeypatch):
     def fail(*_: object) -> None:
         raise ProbeError("connection refused")
 
     monkeypatch.setattr(deploy, "wait_ready", fail)
     with pytest.raises(ProvisionError, match="the lab has ended"):
-        source(did, problem="the lab has ended").open(run, NoProgress())
-    assert did[-1] == "place"
+        source(calls, problem="the lab has ended").open(run, NoProgress())
+    assert calls[-1] == "place"

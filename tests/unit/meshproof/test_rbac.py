@@ -38,15 +38,15 @@ def grants(objects, account="verifier"):
     """Everything that the bindings give to a ServiceAccount."""
     index = {(each["kind"], each["metadata"]["name"], each["metadata"].get("namespace")): each for each in objects}
     assert len(index) == len(objects)
-    found = set()
+    granted = set()
     for (_, _, namespace), binding in index.items():
         for subject in binding.get("subjects", ()):
             assert (subject["kind"], subject["name"], subject["namespace"]) in index
             role = index[binding["roleRef"]["kind"], binding["roleRef"]["name"], namespace]
             for rule in role["rules"] if subject["name"] == account else ():
                 parts = product(rule["verbs"], rule["apiGroups"], rule["resources"], rule.get("resourceNames", [None]))
-                found |= {Grant(*each, namespace) for each in parts}
-    return found
+                granted |= {Grant(*each, namespace) for each in parts}
+    return granted
 
 
 def writes(objects):
@@ -110,5 +110,5 @@ def test_a_region_is_required_only_if_the_manifests_differ(capsys):
     assert "--region with one of us-east-1" in capsys.readouterr().err
 
 
-def test_a_rule_reads_like_a_question_to_kubectl():
+def test_rule_formatting():
     assert str(dns_rules()[0]) == "get configmaps/coredns in namespace kube-system"

@@ -1,4 +1,4 @@
-"""Files of a run as evidence of a verdict."""
+"""Evidence records for files in the run folder."""
 
 from datetime import UTC, datetime
 
@@ -11,7 +11,7 @@ from storage.run_folder import Run
 @pytest.mark.parametrize(
     "name", ["two-regions.csv", "two-regions.svg", "dns.json", "two-regions.us-east-1.cockroachdb-0.log"]
 )
-def test_whatever_a_run_keeps_of_an_outage_can_be_evidence(tmp_path, name):
-    (tmp_path / name).write_text("what was seen", encoding="utf-8")
+def test_accepts_outage_file_types(tmp_path, name):
+    (tmp_path / name).write_text("content", encoding="utf-8")
     record = describe_file(Run("id", tmp_path, datetime.now(UTC)), tmp_path / name)
     assert record.path == name

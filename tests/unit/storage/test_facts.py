@@ -27,7 +27,7 @@ from tests.unit.analysis.survival.outage_samples import outage
 from tests.unit.analysis.world import perfect
 
 WORLD = perfect(regions=2, nodes=2)
-SOME = (
+PROBES = (
     Probe(0, 1, ProbeProtocol.ICMP, 0, ProbeOutcome.OPEN, 0.000412, ttl=62),
     Probe(1, 0, ProbeProtocol.TCP, 20257, ProbeOutcome.OPEN, 0.5, IPv4Address("10.0.0.1")),
     Probe(1, 2, ProbeProtocol.UDP, 20257, ProbeOutcome.DROPPED, detail='no answer, said "it"\n'),
@@ -35,8 +35,10 @@ SOME = (
 
 
 TRIALS = (
-    FlowTrial(0, 1, "TCP", 26257, ProbeOutcome.OPEN, heard=True),
-    FlowTrial(1, 0, "UDP", 8080, ProbeOutcome.DROPPED, Way.LABELLED_LATER, heard=False, control=True, detail="after"),
+    FlowTrial(0, 1, "TCP", 26257, ProbeOutcome.OPEN, received=True),
+    FlowTrial(
+        1, 0, "UDP", 8080, ProbeOutcome.DROPPED, Way.LABELLED_LATER, received=False, control=True, detail="after"
+    ),
     FlowTrial(1, 2, "ICMP", 0, ProbeOutcome.PROHIBITED),
 )
 
@@ -54,11 +56,11 @@ OUTAGE = replace(
     routes=(RouteSample(1.5, "east", "west", 4),),
     sights=(NodeSight(1.0, "east", "cockroachdb-0", None), NodeSight(2.0, "east", "cockroachdb-0", True, "primary")),
     ends=(PodEnd("east", "cockroachdb-0", None, None, 60.0),),
-    gaps=(Gap("east", "clients", "they died", ("operations",)),),
+    gaps=(Gap("east", "clients", "crashed", ("operations",)),),
 )
 
 
-MATRIX = replace(WORLD.reachability, probes=SOME, sampling=Sampling("run", 6, 12, 132))
+MATRIX = replace(WORLD.reachability, probes=PROBES, sampling=Sampling("run", 6, 12, 132))
 FACTS = {field.name: getattr(WORLD, field.name) for field in fields(WORLD)} | {
     "reachability": MATRIX,
     "enforcement": Enforcement(participants=(), trials=TRIALS),

@@ -1,4 +1,4 @@
-"""What is derived from facts is derived once, and stays apart from the facts themselves."""
+"""Memoization of values derived from facts."""
 
 from __future__ import annotations
 
@@ -12,27 +12,27 @@ from tests.unit.analysis.world import perfect
 WORLD = perfect(regions=2, nodes=2)
 
 
-def test_the_same_facts_are_looked_at_once() -> None:
-    looked_at = []
+def test_caches_by_arguments() -> None:
+    calls = []
 
     @once
     def names(inventory: Inventory, region: str) -> list[str]:
-        looked_at.append(region)
+        calls.append(region)
         return [node.name for node in inventory.nodes if node.region == region]
 
-    here, there = (region.name for region in WORLD.plan.regions)
-    assert names(WORLD.inventory, here) is names(WORLD.inventory, here)
-    assert names(WORLD.inventory, there) != names(WORLD.inventory, here)
-    assert looked_at == [here, there]
+    first, second = (region.name for region in WORLD.plan.regions)
+    assert names(WORLD.inventory, first) is names(WORLD.inventory, first)
+    assert names(WORLD.inventory, second) != names(WORLD.inventory, first)
+    assert calls == [first, second]
 
 
-def test_other_facts_are_looked_at_anew() -> None:
+def test_cache_is_per_facts_instance() -> None:
     count = once(lambda inventory: len(inventory.nodes))
     fewer = replace(WORLD.inventory, nodes=WORLD.inventory.nodes[1:])
     assert count(WORLD.inventory) == count(fewer) + 1
 
 
-def test_what_was_derived_is_no_part_of_the_facts() -> None:
+def test_cache_does_not_affect_serialization_or_equality() -> None:
     inventory = replace(WORLD.inventory)
     before = to_json(inventory)
     once(lambda facts: len(facts.nodes))(inventory)

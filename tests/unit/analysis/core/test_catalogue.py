@@ -1,4 +1,4 @@
-"""The catalogue is whole, and says clearly what is wrong with a bad entry."""
+"""Consistency of the requirement catalogue, and its validation errors."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def catalogue():
     return load_catalogue()
 
 
-def test_every_requirement_is_there_once(catalogue):
+def test_ids_are_unique(catalogue):
     """YAML keeps only the last of two equal keys."""
     text = "".join(path.read_text() for path in SUITES.glob("*/requirements.yaml"))
     assert sorted(re.findall(r"^  ([A-Z-]+\d+):", text, re.M)) == sorted({item.id for item in catalogue.requirements})
@@ -35,13 +35,13 @@ def test_every_failure_mode_has_a_symptom_and_a_cause(catalogue):
     assert set(modes) <= {name for item in catalogue.requirements for name in item.symptom_of}
 
 
-def test_numbers_run_on_without_holes(catalogue):
+def test_ids_are_consecutive(catalogue):
     for area in {requirement.area for requirement in catalogue.requirements}:
         numbers = [int(item.id.rpartition("-")[2]) for item in catalogue.requirements if item.area == area]
         assert numbers == list(range(1, len(numbers) + 1))
 
 
-def test_titles_are_sentences_of_their_own(catalogue):
+def test_titles_are_unique_sentences(catalogue):
     titles = [requirement.title for requirement in catalogue.requirements]
     assert len(set(titles)) == len(titles)
     assert all(title[0].isupper() and title.endswith(".") for title in titles)
@@ -62,7 +62,7 @@ def fleet_of(*capabilities, **changes):
         ("MESH-CP-011", fleet_of(Capability.BGP, typha=False), "neither Typha (cni.typha)"),
     ],
 )
-def test_what_the_design_lacks_is_not_applicable(catalogue, requirement, fleet, reason):
+def test_absent_component_is_not_applicable(catalogue, requirement, fleet, reason):
     verdict = catalogue.get(requirement).unavailable(fleet)
     assert verdict.outcome is Outcome.NOT_APPLICABLE
     assert reason in verdict.observed
@@ -93,26 +93,26 @@ def test_every_capability_is_either_design_or_access():
     assert sorted([*ABSENT_BY_DESIGN, *ENABLED_BY]) == sorted(Capability)
 
 
-def test_recommendations_are_told_from_obligations(catalogue):
+def test_requirement_levels(catalogue):
     assert catalogue.get("NET-ROUTE-004").level is Level.SHOULD
     assert catalogue.get("NET-ROUTE-005").level is Level.MUST
 
 
 def test_selection_by_area_and_by_id(catalogue):
-    chosen = catalogue.select(["NET-POD", "NET-ADDR-003"])
-    assert [item.id for item in chosen][:2] == ["NET-ADDR-003", "NET-POD-001"]
-    assert list(chosen[1:]) == [item for item in catalogue.requirements if item.area == "NET-POD"]
+    selected = catalogue.select(["NET-POD", "NET-ADDR-003"])
+    assert [item.id for item in selected][:2] == ["NET-ADDR-003", "NET-POD-001"]
+    assert list(selected[1:]) == [item for item in catalogue.requirements if item.area == "NET-POD"]
     assert catalogue.select([]) == catalogue.requirements
 
 
-def test_a_misspelt_id_gets_the_nearest_right_one(catalogue):
+def test_suggests_closest_id(catalogue):
     with pytest.raises(CatalogueError, match="did you mean 'NET-ROUTE-008'"):
         catalogue.get("NET-ROUT-008")
     with pytest.raises(CatalogueError, match="did you mean 'NET-ROUTE'"):
         catalogue.select(["NET-ROUTES"])
 
 
-def test_the_remedy_of_the_entry_is_the_default_of_a_violation_only(catalogue):
+def test_default_remedy_applies_only_to_violations(catalogue):
     entry = catalogue.get("NET-ADDR-006")
     assert "pod_cidr" in entry.with_remedy(Verdict(Outcome.VIOLATED, "", "")).remedy
     assert entry.with_remedy(Verdict(Outcome.VIOLATED, "", "", remedy="restart web-0")).remedy == "restart web-0"
@@ -142,7 +142,7 @@ def test_links_resolve_through_failure_modes_and_from_either_end(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("entry", "complaint"),
+    ("entry", "message"),
     [
         ({"title": None}, "title is missing"),
         ({"severity": None}, "severity is missing"),
@@ -157,23 +157,23 @@ def test_links_resolve_through_failure_modes_and_from_either_end(tmp_path):
         *(({link: ["X-9"]}, "X-9 is unknown") for link in ("symptom_of", "causes", "explains", "depends_on")),
     ],
 )
-def test_a_bad_entry_is_refused_with_its_file_and_id(tmp_path, entry, complaint):
-    with pytest.raises(CatalogueError, match=f"x/requirements.yaml: X-1: {complaint}"):
+def test_invalid_entry_error_names_file_and_id(tmp_path, entry, message):
+    with pytest.raises(CatalogueError, match=f"x/requirements.yaml: X-1: {message}"):
         load(tmp_path, {"X-1": entry})
 
 
-@pytest.mark.parametrize(("implies", "complaint"), [({"a": ["b"]}, "b is unknown"), ({"a": ["a"]}, "cycle")])
-def test_a_bad_failure_mode_is_refused(tmp_path, implies, complaint):
-    with pytest.raises(CatalogueError, match=f"catalogue.yaml: failure_modes: .*{complaint}"):
+@pytest.mark.parametrize(("implies", "message"), [({"a": ["b"]}, "b is unknown"), ({"a": ["a"]}, "cycle")])
+def test_rejects_invalid_failure_mode(tmp_path, implies, message):
+    with pytest.raises(CatalogueError, match=f"catalogue.yaml: failure_modes: .*{message}"):
         load(tmp_path, {}, implies)
 
 
-def test_an_entry_in_the_wrong_area_is_refused(tmp_path):
+def test_rejects_entry_in_wrong_area(tmp_path):
     with pytest.raises(CatalogueError, match="Y-1: expected an id of the area X"):
         load(tmp_path, {"Y-1": {}})
 
 
-def test_an_unlisted_area_is_refused(tmp_path):
+def test_rejects_unlisted_area(tmp_path):
     write_catalogue(tmp_path, {"y": {"requirements": {}}})
     with pytest.raises(CatalogueError, match="areas: y is missing"):
         load(tmp_path, {})

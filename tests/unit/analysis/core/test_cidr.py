@@ -1,4 +1,4 @@
-"""Longest match and overlaps agree with their definitions."""
+"""Longest-prefix match and overlap detection, compared with brute force."""
 
 from __future__ import annotations
 
@@ -22,27 +22,27 @@ networks = st.builds(
 
 
 @given(st.lists(networks, max_size=30), networks)
-def test_longest_match_is_the_most_specific_that_holds_all_of_it(entries, wanted):
+def test_longest_match_equals_brute_force(entries, prefix):
     table = PrefixTable((entry, entry) for entry in entries)
-    holding = [entry for entry in entries if wanted.subnet_of(entry)]
-    found = table.longest(wanted)
-    if not holding:
-        assert not found
+    supernets = [entry for entry in entries if prefix.subnet_of(entry)]
+    actual = table.longest(prefix)
+    if not supernets:
+        assert not actual
     else:
-        best = max(holding, key=lambda entry: entry.prefixlen)
-        assert list(found) == [entry for entry in entries if entry == best]
+        best = max(supernets, key=lambda entry: entry.prefixlen)
+        assert list(actual) == [entry for entry in entries if entry == best]
 
 
 @given(st.lists(networks, max_size=30))
-def test_overlaps_are_all_pairs_that_share_an_address(entries):
+def test_overlaps_equal_brute_force(entries):
     labelled = list(enumerate(entries))
     expected = {frozenset((a, b)) for (a, first), (b, second) in combinations(labelled, 2) if first.overlaps(second)}
-    found = overlaps((entry, label) for label, entry in labelled)
-    assert {frozenset((a, b)) for (_, a), (_, b) in found} == expected
-    assert all(narrow.subnet_of(wide) for (wide, _), (narrow, _) in found)
+    actual = overlaps((entry, label) for label, entry in labelled)
+    assert {frozenset((a, b)) for (_, a), (_, b) in actual} == expected
+    assert all(narrow.subnet_of(wide) for (wide, _), (narrow, _) in actual)
 
 
-def test_addresses_can_be_looked_up_too():
+def test_address_lookup():
     table = PrefixTable([(IPv4Network("10.0.0.0/8"), "wide"), (IPv4Network("10.1.0.0/16"), "narrow")])
     assert table.longest(IPv4Address("10.1.2.3")) == ["narrow"]
     assert table.longest(IPv4Address("10.2.2.3")) == ["wide"]
@@ -55,7 +55,7 @@ def test_a_prefix_may_have_several_values():
     assert not table.exact(IPv4Network("10.0.0.0/9"))
 
 
-def test_a_spare_block_is_one_that_nobody_has():
+def test_spare_block_is_unallocated():
     region = aws_calico("demo").plan.regions[0]
     blocks = [
         Block(region.name, IPv4Network("192.168.63.192/26"), "node-2"),

@@ -1,4 +1,4 @@
-"""Control plane and data path that say different things, made up in both directions."""
+"""Detection of disagreements between control plane and data path."""
 
 from __future__ import annotations
 
@@ -26,53 +26,53 @@ def contradictions(world: World) -> tuple[Contradiction, ...]:
     )
 
 
-def between(world: World, here: str, there: str, *protocols: ProbeProtocol):
-    """Picks the probes of pods from one region to another."""
-    ends = world.reachability.endpoints
+def between(world: World, local: str, peer: str, *protocols: ProbeProtocol):
+    """Return a predicate for the pod probes from one region to another."""
+    endpoints = world.reachability.endpoints
 
-    def where(probe) -> bool:
-        source, target = ends[probe.source], ends[probe.target]
+    def matches(probe) -> bool:
+        source, target = endpoints[probe.source], endpoints[probe.target]
         return (
-            (source.region, target.region) == (here, there)
+            (source.region, target.region) == (local, peer)
             and not source.on_host
             and (not protocols or probe.protocol in protocols)
         )
 
-    return where
+    return matches
 
 
-def lose(world: World, here: str, there: str, *protocols: ProbeProtocol) -> World:
+def drop_probes(world: World, local: str, peer: str, *protocols: ProbeProtocol) -> World:
     return world.edit(
         "reachability",
         "probes",
         lambda probe: replace(probe, outcome=ProbeOutcome.DROPPED),
-        between(world, here, there, *protocols),
+        between(world, local, peer, *protocols),
     )
 
 
 @pytest.mark.parametrize("world", [perfect(), perfect_cilium()], ids=["calico", "cilium"])
-def test_a_mesh_that_is_well_contradicts_itself_nowhere(world: World) -> None:
+def test_healthy_mesh_has_no_contradictions(world: World) -> None:
     assert contradictions(world) == ()
 
 
 @pytest.mark.parametrize("world", [perfect(), perfect_cilium()], ids=["calico", "cilium"])
-def test_lost_packets_under_a_control_plane_that_is_well(world: World) -> None:
-    here, there = world.plan.regions[0].name, world.plan.regions[1].name
-    (found,) = contradictions(lose(world, here, there))
-    assert found.subject == f"{here} -> {there}"
-    assert "has a route to every block" in found.control
-    assert found.data.startswith(f"no pod of {here} reaches one of {there}: 0 of ")
-    assert "packet filter" in found.meaning
+def test_packet_loss_with_healthy_control_plane(world: World) -> None:
+    local, peer = world.plan.regions[0].name, world.plan.regions[1].name
+    (result,) = contradictions(drop_probes(world, local, peer))
+    assert result.subject == f"{local} -> {peer}"
+    assert "has a route to every block" in result.control
+    assert result.data.startswith(f"no pod in {local} can reach a pod in {peer}: 0/")
+    assert "packet filter" in result.meaning
 
 
-def test_one_protocol_alone_can_be_lost() -> None:
+def test_loss_of_one_protocol() -> None:
     world = perfect()
-    (found,) = contradictions(lose(world, "us-east-1", "us-west-1", ProbeProtocol.UDP))
-    assert found.data == "nothing passes by UDP, while the rest does"
+    (result,) = contradictions(drop_probes(world, "us-east-1", "us-west-1", ProbeProtocol.UDP))
+    assert result.data == "all UDP probes failed; other protocols work"
 
 
-def test_lost_packets_where_the_session_is_down_too_contradict_nothing() -> None:
-    world = lose(lose(perfect(), "us-east-1", "us-west-1"), "us-west-1", "us-east-1")
+def test_loss_with_session_down_is_consistent() -> None:
+    world = drop_probes(drop_probes(perfect(), "us-east-1", "us-west-1"), "us-west-1", "us-east-1")
     addresses = {node.internal_ip for node in world.inventory.nodes if node.region in ("us-east-1", "us-west-1")}
     world = world.edit(
         "routing",
@@ -83,8 +83,8 @@ def test_lost_packets_where_the_session_is_down_too_contradict_nothing() -> None
     assert contradictions(world) == ()
 
 
-def test_lost_packets_without_a_route_contradict_nothing() -> None:
-    world = lose(perfect(), "us-east-1", "us-west-1")
+def test_loss_without_route_is_consistent() -> None:
+    world = drop_probes(perfect(), "us-east-1", "us-west-1")
     west = world.plan.region("us-west-1").pod_cidr
     world = world.edit(
         "forwarding",
@@ -95,7 +95,7 @@ def test_lost_packets_without_a_route_contradict_nothing() -> None:
     assert contradictions(world) == ()
 
 
-def test_pods_that_reach_each_other_without_a_session_live_on_what_was_learnt() -> None:
+def test_reachability_without_session_indicates_stale_routes() -> None:
     world = perfect()
     addresses = {node.internal_ip: node.region for node in world.inventory.nodes}
     world = world.edit(
@@ -104,13 +104,13 @@ def test_pods_that_reach_each_other_without_a_session_live_on_what_was_learnt() 
         lambda session: replace(session, state="Active"),
         lambda session: {session.region, addresses.get(session.peer_address)} == {"us-east-1", "us-west-1"},
     )
-    found = contradictions(world)
-    assert [item.subject for item in found] == ["us-east-1 -> us-west-1", "us-west-1 -> us-east-1"]
-    assert found[0].control == "no BGP session between the two is established"
-    assert "graceful restart" in found[0].meaning
+    result = contradictions(world)
+    assert [item.subject for item in result] == ["us-east-1 -> us-west-1", "us-west-1 -> us-east-1"]
+    assert result[0].control == "no BGP session between the regions is established"
+    assert "graceful restart" in result[0].meaning
 
 
-def test_a_detour_by_a_third_region_is_no_contradiction() -> None:
+def test_transit_through_third_region_is_consistent() -> None:
     world = perfect()
     addresses = {node.internal_ip: node.region for node in world.inventory.nodes}
     world = world.edit(
@@ -127,21 +127,21 @@ def test_a_detour_by_a_third_region_is_no_contradiction() -> None:
     assert contradictions(world) == ()
 
 
-def test_pods_that_reach_each_other_without_the_store() -> None:
+def test_reachability_without_kvstore() -> None:
     world = perfect_cilium()
-    here, there = world.plan.regions[0], world.plan.regions[2]
+    local, peer = world.plan.regions[0], world.plan.regions[2]
     world = world.edit(
         "federation",
         "remotes",
         lambda remote: replace(remote, connected=False, ready=False),
-        lambda remote: remote.region == here.name and remote.remote == there.cluster_name,
+        lambda remote: remote.region == local.name and remote.remote == peer.cluster_name,
     )
-    (found,) = contradictions(world)
-    assert found.control == f"no agent of {here.name} is connected to the store of {there.name}"
-    assert found.data.startswith("pods reach each other all the same")
+    (result,) = contradictions(world)
+    assert result.control == f"no agent of {local.name} is connected to the kvstore of {peer.name}"
+    assert result.data.startswith("pods are still reachable")
 
 
-def test_an_agent_that_was_unwell_proves_nothing() -> None:
-    world = lose(perfect(), "us-east-1", "us-west-1")
+def test_ignores_unhealthy_probe_agents() -> None:
+    world = drop_probes(perfect(), "us-east-1", "us-west-1")
     world = world.edit("reachability", "agents", lambda agent: replace(agent, loopback_ok=False))
     assert contradictions(world) == ()
