@@ -26,13 +26,13 @@ from kube.transport import Transport, status_message
 KubeObject: TypeAlias = dict[str, Any]
 
 EXECS_AT_ONCE = 8
-"""Per cluster. More gain nothing; with 32, a real node completed only 2 per second."""
+"""Per cluster. More add no throughput; with 32, a real node completed only 2 per second."""
 
 IDLE_TIMEOUT = timedelta(seconds=45)
 """For reusing an exec stream: load balancers drop idle connections, the earliest after a minute."""
 
 LOG_TIMESTAMP = re.compile(r"^\d{4}-\d\d-\d\dT[\d:.]+(?:Z|[+-]\d\d:\d\d) ", re.MULTILINE)
-"""What the kubelet puts before each line with `timestamps=true`; of fixed width, so that it sorts as text."""
+"""The kubelet's line prefix with `timestamps=true`. It has a fixed width, so it sorts as text."""
 
 REQUEST_TIMEOUT = Timeout(total=15)
 TRANSIENT = frozenset({0, HTTPStatus.TOO_MANY_REQUESTS, *range(500, 600)})
@@ -56,8 +56,8 @@ class Cluster:
         try:
             self._transport = transport = Transport(handle.kubeconfig, handle.context)
         except KubeconfigError as error:
-            where = f"region {handle.region}: kubeconfig {handle.kubeconfig}"
-            raise KubeconfigError(f"{where}: context {handle.context!r} cannot be used: {error}") from None
+            pod_id = f"region {handle.region}: kubeconfig {handle.kubeconfig}"
+            raise KubeconfigError(f"{pod_id}: context {handle.context!r} cannot be used: {error}") from None
         self.region, self.server, self.authorities = handle.region, transport.server, transport.ca_bundle
         proxy = f" through proxy {transport.proxy}" if transport.proxy else ""
         self.description = f"{self.region} ({self.server}{proxy}, context {handle.context})"
@@ -74,15 +74,15 @@ class Cluster:
         self._transport.close()
 
     def get(self, path: str, **query: str) -> KubeObject:
-        """The object at that path."""
+        """Return the object at an API path."""
         return self._request("GET", path, query)
 
     def items(self, path: str, **query: str) -> list[KubeObject]:
-        """The items of that collection."""
+        """List the items of a collection."""
         return self.get(path, **query).get("items") or []
 
     def has_namespace(self, name: str) -> bool:
-        """Whether the namespace exists."""
+        """Return whether the namespace exists."""
         with suppress_status(HTTPStatus.NOT_FOUND):
             self.get(f"/api/v1/namespaces/{name}")
             return True
@@ -109,7 +109,7 @@ class Cluster:
             self._request("DELETE", path, {}, options)
 
     def text(self, path: str, **query: str) -> str:
-        """The container log at that path.
+        """Read a container log.
 
         A log has no length or end marker, and status 200 is sent before its first line. To detect truncation, its last
         line is requested first: the log has to reach that line's timestamp.
@@ -138,23 +138,25 @@ class Cluster:
             listed = self.get(path, **query)
             yield from (("ADDED", item) for item in listed.get("items") or [])
             since = listed["metadata"]["resourceVersion"]
-        while (left := deadline - time.monotonic()) > 0:
-            query |= {"watch": "true", "resourceVersion": since, "timeoutSeconds": str(int(left) + 1)}
-            response = self._send("GET", path, query, None, stream=Timeout(connect=10, read=left + 10))
+        while (remaining := deadline - time.monotonic()) > 0:
+            query |= {"watch": "true", "resourceVersion": since, "timeoutSeconds": str(int(remaining) + 1)}
+            response = self._send("GET", path, query, None, stream=Timeout(connect=10, read=remaining + 10))
             with self._api_errors(f"watch {path}"), suppress(ReadTimeoutError), response:
                 for event in map(json.loads, filter(bytes.strip, response)):
-                    found = event["object"]
+                    resource = event["object"]
                     if event["type"] == "ERROR":
-                        raise ApiError(self.region, f"watch {path}", found.get("code", 0), found.get("message", ""))
-                    since = found["metadata"]["resourceVersion"]
-                    yield event["type"], found
+                        raise ApiError(
+                            self.region, f"watch {path}", resource.get("code", 0), resource.get("message", "")
+                        )
+                    since = resource["metadata"]["resourceVersion"]
+                    yield event["type"], resource
 
     def _request(self, method: str, path: str, query: Mapping[str, str], body: KubeObject | None = None) -> KubeObject:
         def attempt() -> KubeObject:
             data = self._send(method, path, query, body).data
             with suppress(ValueError):
-                if isinstance(found := json.loads(data), dict):
-                    return found
+                if isinstance(document := json.loads(data), dict):
+                    return document
             raise ApiError(self.region, f"{method} {path}", 0, "the response is not a JSON object")
 
         def count(_state: object) -> None:
@@ -199,7 +201,7 @@ class Cluster:
         within: timedelta,
         stdin: bytes = b"",
         container: str | None = None,
-        answer: Answer | None = None,
+        on_stdout: Answer | None = None,
     ) -> Completed:
         """Run a command in a pod, by default in its first container, and wait for it to exit. Stdin stays open.
 
@@ -208,7 +210,7 @@ class Cluster:
             DeadlineExceeded: it took longer than `within`, connecting included.
             ExecFailed: the stream could not be opened, or broke; or see `run_to_completion`.
         """
-        run = partial(self._exec, namespace, pod, within=within, stdin=stdin, container=container, answer=answer)
+        run = partial(self._exec, namespace, pod, within=within, stdin=stdin, container=container, on_stdout=on_stdout)
         return run_to_completion(f"{self.region}/{pod}", command, run)
 
     def _exec(
@@ -220,35 +222,35 @@ class Cluster:
         within: timedelta,
         stdin: bytes,
         container: str | None,
-        answer: Answer | None,
+        on_stdout: Answer | None,
     ) -> Completed:
         with (
             self._exec_slot(namespace, pod, within) as (path, deadline),
             closing(self._open(path, command, deadline, container, stdin=bool(stdin))) as stream,
         ):
             stream.write(stdin, deadline)
-            return stream.wait(deadline, answer)
+            return stream.wait(deadline, on_stdout)
 
-    def converse(
+    def exec_persistent(
         self,
         namespace: str,
         pod: str,
         command: list[str],
         *,
-        opening: bytes,
+        preamble: bytes,
         stdin: bytes,
         within: timedelta,
-        answer: Answer | None = None,
+        on_stdout: Answer | None = None,
     ) -> Completed:
         """Send `stdin` to a persistent command (see `ExecStream.wait`) and return its response. Raises as `exec`.
 
-        An idle stream to the pod is reused; otherwise the command is started and sent `opening` first.
+        An idle stream to the pod is reused; otherwise the command is started and sent `preamble` first.
         """
         with self._exec_slot(namespace, pod, within) as (path, deadline), ExitStack() as cleanup:
             reused = self._take_idle(namespace, pod)
             stream = cleanup.enter_context(closing(reused or self._open(path, command, deadline)))
-            stream.write(stdin if reused else opening + stdin, deadline)
-            completed = stream.wait(deadline, answer, persistent=True)
+            stream.write(stdin if reused else preamble + stdin, deadline)
+            completed = stream.wait(deadline, on_stdout, persistent=True)
             if not stream.ended:
                 cleanup.pop_all()
                 self._idle[namespace, pod].append((stream, deadline_in(IDLE_TIMEOUT)))
@@ -276,16 +278,16 @@ class Cluster:
     def _exec_slot(self, namespace: str, pod: str, within: timedelta) -> Iterator[tuple[str, float]]:
         """Limit concurrent execs, yield the exec path and the deadline, and name the pod in errors."""
         path, deadline = f"/api/v1/namespaces/{namespace}/pods/{pod}", deadline_in(within)
-        where, seconds = f"{self.region}/{pod}", within.total_seconds()
+        pod_id, seconds = f"{self.region}/{pod}", within.total_seconds()
         if not self._execs.acquire(timeout=seconds):
-            raise DeadlineExceeded(f"{where}: no exec could start within {seconds:g} s")
+            raise DeadlineExceeded(f"{pod_id}: no exec could start within {seconds:g} s")
         try:
             yield f"{path}/exec", deadline
         except DeadlineExceeded:
-            raise DeadlineExceeded(f"{where}: no end within {seconds:g} s") from None
+            raise DeadlineExceeded(f"{pod_id}: the command did not finish within {seconds:g} s") from None
         except ExecFailed as error:
-            self._raise_if_gone(path, where)
-            raise ExecFailed(f"{where}: {error}") from None
+            self._raise_if_gone(path, pod_id)
+            raise ExecFailed(f"{pod_id}: {error}") from None
         finally:
             self._execs.release()
 
@@ -293,7 +295,9 @@ class Cluster:
         self, path: str, command: list[str], deadline: float, container: str | None = None, *, stdin: bool = True
     ) -> ExecStream:
         options = {"stdout": "true", "stderr": "true", "stdin": "true" if stdin else None, "container": container}
-        query = [("command", word) for word in command] + [(name, value) for name, value in options.items() if value]
+        query = [("command", argument) for argument in command] + [
+            (name, value) for name, value in options.items() if value
+        ]
         try:
             return ExecStream(self._transport, path, query, deadline)
         except ExecFailed as error:
@@ -301,14 +305,14 @@ class Cluster:
                 raise
             return ExecStream(self._transport, path, [*query, ("container", first[1])], deadline)
 
-    def _raise_if_gone(self, path: str, where: str) -> None:
+    def _raise_if_gone(self, path: str, pod_id: str) -> None:
         """Distinguish a pod that went away from a broken stream."""
         try:
-            found = self.get(path)
+            pod = self.get(path)
         except ApiError as error:
             if error.status == HTTPStatus.NOT_FOUND:
-                raise PodGone(f"{where} is not there any more") from error
+                raise PodGone(f"{pod_id} no longer exists") from error
             return
-        phase = found.get("status", {}).get("phase", "")
-        if found["metadata"].get("deletionTimestamp") or phase in ("Succeeded", "Failed"):
-            raise PodGone(f"{where} is {'being deleted' if phase == 'Running' else phase.lower()}")
+        phase = pod.get("status", {}).get("phase", "")
+        if pod["metadata"].get("deletionTimestamp") or phase in ("Succeeded", "Failed"):
+            raise PodGone(f"{pod_id} is {'being deleted' if phase == 'Running' else phase.lower()}")

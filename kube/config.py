@@ -69,7 +69,7 @@ class ClusterSettings(Settings):
     extensions: tuple[dict[str, Any], ...] = ()
 
     def ca_bundle(self) -> str:
-        """The trusted CA certificates as PEM; "" for the system's. Raises KubeconfigError."""
+        """Return the trusted CA certificates as PEM; "" for the system's. Raises KubeconfigError."""
         return file_or_data("certificate-authority", self.certificate_authority, self.certificate_authority_data)
 
 
@@ -141,15 +141,15 @@ class Kubeconfig:
         return sorted(name for section, name in self.entries if section == "context")
 
     def context(self, name: str) -> ContextSettings:
-        """The context of that name. Raises KubeconfigError."""
+        """Return the named context. Raises KubeconfigError."""
         return self._entry(ContextSettings, "context", name)
 
     def cluster(self, context: str) -> ClusterSettings:
-        """The cluster of a context. Raises KubeconfigError."""
+        """Return the cluster of a context. Raises KubeconfigError."""
         return self._entry(ClusterSettings, "cluster", self.context(context).cluster)
 
     def user(self, context: str) -> UserSettings:
-        """The user of a context; anonymous if it names none. Raises KubeconfigError."""
+        """Return the user of a context; anonymous if it names none. Raises KubeconfigError."""
         name = self.context(context).user
         return self._entry(UserSettings, "user", name) if name else UserSettings.model_validate({})
 
@@ -164,13 +164,13 @@ class Kubeconfig:
 
 
 def default_kubeconfig() -> str:
-    """What kubectl reads without `--kubeconfig`: the files of `$KUBECONFIG`, else `~/.kube/config`; absolute."""
-    listed = [str(Path(path).absolute()) for path in os.environ.get("KUBECONFIG", "").split(os.pathsep) if path]
-    return os.pathsep.join(listed) or str(Path.home() / ".kube" / "config")
+    """Return kubectl's default as absolute paths: the files of `$KUBECONFIG`, otherwise `~/.kube/config`."""
+    paths = [str(Path(path).absolute()) for path in os.environ.get("KUBECONFIG", "").split(os.pathsep) if path]
+    return os.pathsep.join(paths) or str(Path.home() / ".kube" / "config")
 
 
 def kubeconfig_flag(path: str) -> str:
-    """The flag for kubectl and helm. It takes one file; left empty, they read the same list from `$KUBECONFIG`."""
+    """Return the flag for kubectl and helm. It takes one file; if empty, they read the list from `$KUBECONFIG`."""
     return f"--kubeconfig={'' if os.pathsep in path and path == default_kubeconfig() else path}"
 
 
@@ -212,7 +212,7 @@ def _entries(file: Path) -> dict[tuple[str, str], tuple[Any, Path]]:
 
 
 def file_or_data(setting: str, path: str, data: str = "") -> str:
-    """The content of a setting that is given as a file or inline (`SETTING-data`). Raises KubeconfigError."""
+    """Read a setting that is given as a file or inline (`SETTING-data`). Raises KubeconfigError."""
     if path and data:
         raise KubeconfigError(f"{setting} and {setting}-data are both set; remove one")
     try:
@@ -223,6 +223,6 @@ def file_or_data(setting: str, path: str, data: str = "") -> str:
 
 
 def invalid_field(error: ValidationError) -> str:
-    """The first invalid field and what it should be, without its value."""
+    """Describe the first invalid field without revealing its value."""
     first = error.errors()[0]
     return f"{'.'.join(map(str, first['loc']))}: {first['msg']}".removeprefix(": ")

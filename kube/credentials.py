@@ -34,12 +34,12 @@ PLUGIN_EXTENSION = "client.authentication.k8s.io/exec"
 
 @dataclass(frozen=True, repr=False)
 class Credential:
-    """What authenticates a request.
+    """The credentials for one request.
 
     Attributes:
         authorization: value of the Authorization header; "" for none.
         key_pair: client certificate and private key as PEM; "" for none.
-        expires: when the exec plugin must run again; None for not until the server rejects this.
+        expires: when the exec plugin must run again; None if valid until the server rejects it.
     """
 
     authorization: str = ""
@@ -76,7 +76,7 @@ class CredentialSource:
         return self._issued
 
     def discard(self, rejected: Credential) -> None:
-        """Have the plugin run again, because the server answered 401 to this credential."""
+        """Invalidate a plugin's credential after a 401 response."""
         if self._issued is rejected:
             self._issued = None
 
@@ -104,12 +104,12 @@ class CredentialSource:
 
 
 def basic_authorization(username: str, password: str) -> str:
-    """The header value of RFC 7617."""
+    """Return the Authorization header value for HTTP Basic authentication (RFC 7617)."""
     return "Basic " + register(b64encode(f"{username}:{password}".encode()).decode())
 
 
 def impersonation_headers(user: UserSettings) -> list[tuple[str, str]]:
-    """The Impersonate-* headers, in which a name may repeat. Raises KubeconfigError."""
+    """Return the Impersonate-* headers, in which a name may repeat. Raises KubeconfigError."""
     headers = [
         ("Impersonate-User", user.as_user),
         ("Impersonate-Uid", user.as_uid),
@@ -156,11 +156,11 @@ class _ExecCredential(Settings):
 def _run_plugin(plugin: ExecSettings, cluster: ClusterSettings) -> Credential:
     name = f"exec plugin {plugin.command}"
     try:
-        printed = _ExecCredential.model_validate_json(_plugin_output(plugin, cluster))
+        output = _ExecCredential.model_validate_json(_plugin_output(plugin, cluster))
     except ValidationError as error:
         raise KubeconfigError(f"{name} printed no ExecCredential: {invalid_field(error)}") from None
-    status = printed.status
-    if printed.api_version != plugin.api_version:
+    status = output.status
+    if output.api_version != plugin.api_version:
         raise KubeconfigError(f"{name} printed another apiVersion than {plugin.api_version}")
     if not status.token and not status.certificate:
         raise KubeconfigError(f"{name} printed neither a token nor a client certificate")
@@ -190,7 +190,7 @@ def _plugin_output(plugin: ExecSettings, cluster: ClusterSettings) -> bytes:
 
 
 def _cluster_info(cluster: ClusterSettings) -> dict[str, Any]:
-    extensions = {each.get("name"): each.get("extension") for each in cluster.extensions}
+    extensions = {entry.get("name"): entry.get("extension") for entry in cluster.extensions}
     info = {
         "server": cluster.server,
         "tls-server-name": cluster.tls_server_name,

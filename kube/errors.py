@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import AbstractContextManager
 
-FORBIDDEN = " said 403: "
+FORBIDDEN = " returned 403: "
 """Part of the message of every `ApiError` for a denied request. Facts keep errors as text only."""
 
 
@@ -26,7 +26,7 @@ class ApiError(ProbeError):
     """
 
     def __init__(self, region: str, request: str, status: int, reason: str) -> None:
-        outcome = f"said {status}" if status else "did not answer"
+        outcome = f"returned {status}" if status else "did not respond"
         super().__init__(f"the Kubernetes API of {region} {outcome}: {reason} ({request})")
         self.region, self.request, self.status, self.reason = region, request, status, reason
 

@@ -1,4 +1,4 @@
-"""The streams of `pods/exec`: the WebSocket subprotocols v4 and v5 of channel.k8s.io."""
+"""Run commands in pods over `pods/exec`, with the WebSocket subprotocols v4 and v5 of channel.k8s.io."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class ExecStream:
         self.ended = False
 
     def fileno(self) -> int:
-        """The socket's file descriptor."""
+        """Return the socket's file descriptor."""
         return self._descriptor
 
     def close(self) -> None:
@@ -76,7 +76,7 @@ class ExecStream:
 
     def receive(self, deadline: float) -> bytes:
         """Read one frame, and those that TLS has buffered, which a selector does not report. Return the new stdout."""
-        channels, known = {STDOUT: self.stdout, STDERR: self._stderr, STATUS: self._status}, len(self.stdout)
+        channels, offset = {STDOUT: self.stdout, STDERR: self._stderr, STATUS: self._status}, len(self.stdout)
         while True:
             opcode, frame = self._call(deadline, self._socket.recv_data_frame, True)
             self.ended = opcode == websocket.ABNF.OPCODE_CLOSE
@@ -85,15 +85,15 @@ class ExecStream:
             if sum(map(len, channels.values())) > OUTPUT_LIMIT:
                 raise ExecFailed(f"more than {OUTPUT_LIMIT >> 20} MiB of output")
             if self.ended or not (isinstance(self._socket.sock, ssl.SSLSocket) and self._socket.sock.pending()):
-                return bytes(self.stdout[known:])
+                return bytes(self.stdout[offset:])
 
     def first_line(self, deadline: float) -> str:
-        """The first line of stdout without its line break; all of stdout if the command ends before one."""
+        """Read the first line of stdout without its line break; all of stdout if the command ends before one."""
         while b"\n" not in self.stdout and not self.ended:
             self.receive(deadline)
         return self.stdout.partition(b"\n")[0].decode(errors="replace")
 
-    def wait(self, deadline: float, answer: Answer | None = None, *, persistent: bool = False) -> Completed:
+    def wait(self, deadline: float, on_stdout: Answer | None = None, *, persistent: bool = False) -> Completed:
         r"""Collect output until the command exits or, if `persistent`, ends a response with `\x1eENDED <exit code>`."""
         while not self.ended:
             chunk = self.receive(deadline)
@@ -101,8 +101,8 @@ class ExecStream:
                 response = Completed(int(mark[1]), bytes(self.stdout[: -len(mark[0])]), bytes(self._stderr))
                 del self.stdout[:], self._stderr[:]
                 return response
-            if answer and chunk:
-                self.write(answer(chunk), deadline)
+            if on_stdout and chunk:
+                self.write(on_stdout(chunk), deadline)
         return Completed(_exit_code(bytes(self._status)), bytes(self.stdout), bytes(self._stderr))
 
     def _call(self, deadline: float, operation: Callable[..., Any], *arguments: object) -> Any:
@@ -112,7 +112,7 @@ class ExecStream:
 
 
 def deadline_in(duration: timedelta) -> float:
-    """The value of `time.monotonic` after that duration."""
+    """Return the value of `time.monotonic` after that duration."""
     return time.monotonic() + duration.total_seconds()
 
 
@@ -132,7 +132,7 @@ def _timeout(deadline: float) -> Iterator[float]:
 
 
 def _exit_code(status: bytes) -> int:
-    """The exit code in the Status object of the status channel. Raises ExecFailed if there is none."""
+    """Parse the exit code from the Status object of the status channel. Raises ExecFailed if there is none."""
     if not status:
         raise ExecFailed("the stream ended without a status")
     try:
@@ -147,7 +147,7 @@ def _exit_code(status: bytes) -> int:
     raise ExecFailed(str(result.get("message") or result))
 
 
-def run_to_completion(where: str, command: list[str], run: Callable[[list[str]], Completed]) -> Completed:
+def run_to_completion(location: str, command: list[str], run: Callable[[list[str]], Completed]) -> Completed:
     """Run a command; if it is `sh -c SCRIPT ...`, verify that all of its standard output arrived.
 
     The exit status travels apart from the output, so 0 does not prove that the output is complete, and a table that
@@ -159,9 +159,9 @@ def run_to_completion(where: str, command: list[str], run: Callable[[list[str]],
     if command[:2] not in (["sh", "-c"], ["/bin/sh", "-c"]):
         return run(command)
     script = f"(\n{command[2]}\n); code=$?; [ $code -gt 128 ] || printf '\\036END OF OUTPUT\\n'; exit $code"
-    done = run([*command[:2], script, *command[3:]])
-    if not done.stdout.endswith(TRAILER):
-        stderr = done.stderr[-300:].decode("utf-8", "replace").strip()
-        problem = f"{where}: incomplete output ({len(done.stdout)} bytes, exit code {done.exit_code})"
+    result = run([*command[:2], script, *command[3:]])
+    if not result.stdout.endswith(TRAILER):
+        stderr = result.stderr[-300:].decode("utf-8", "replace").strip()
+        problem = f"{location}: incomplete output ({len(result.stdout)} bytes, exit code {result.exit_code})"
         raise ExecFailed(f"{problem}: {stderr}" if stderr else problem)
-    return Completed(done.exit_code, done.stdout.removesuffix(TRAILER), done.stderr)
+    return Completed(result.exit_code, result.stdout.removesuffix(TRAILER), result.stderr)

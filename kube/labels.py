@@ -1,4 +1,4 @@
-"""The labels by which objects that a run creates are found again."""
+"""Labels that identify the Kubernetes objects created by a run."""
 
 OWNED = "meshproof/owned"
 """Has the value "true"."""
@@ -7,9 +7,9 @@ RUN = "meshproof/run"
 """The id of the run."""
 
 ROLE = "meshproof/probe"
-"""What kind of probe a pod is."""
+"""The kind of probe pod."""
 
 
 def churn_prefix(run: str) -> str:
-    """The start of the `RUN` label of pods that a run creates in batches to change routes."""
+    """Return the prefix of the `RUN` label of the pods that a run creates to cause route churn."""
     return f"{run[:50]}-churn-"

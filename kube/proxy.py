@@ -44,7 +44,7 @@ def checked_url(setting: str, text: str, schemes: tuple[str, ...]) -> Url:
 
 
 def proxy_for(server: Url, proxy_url: str) -> Proxy | None:
-    """The proxy: `proxy-url` always, else the variable for the server's scheme unless NO_PROXY exempts the server.
+    """Return the proxy of `proxy-url`, otherwise that of HTTP(S)_PROXY unless NO_PROXY exempts the server.
 
     Raises:
         KubeconfigError: its URL is malformed, or asks for TLS to the proxy itself.
@@ -71,7 +71,7 @@ def _is_exempt(host: str, port: int | None) -> bool:
 
 
 def _matches(entry: str, host: str, port: int | None) -> bool:
-    """Whether an entry of NO_PROXY covers the server: `*`, a CIDR, or an address or domain with an optional port."""
+    """Match one NO_PROXY entry: `*`, a CIDR, or an address or domain with an optional port."""
     if entry == "*":
         return True
     if with_port := re.fullmatch(r"(\[.*\]|[^:]*):(\d+)", entry):

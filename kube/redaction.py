@@ -80,14 +80,14 @@ def register_variables(variables: Mapping[str, str]) -> None:
 
 
 def redact(text: str) -> str:
-    """The text with `MASK` in place of each credential. JSON stays valid, also where it is nested in a JSON string."""
+    """Replace each credential with `MASK`. JSON stays valid, even when nested in a JSON string."""
     known = [secret for secret in tuple(_registered) if secret in text]
     lowered = text.lower()
     if not known and not any(hint in lowered for hint in _HINTS):
         return text
     if _is_json(text):
         redacted = {literal: _redact_literal(literal) for literal in set(_JSON_STRING.findall(text))}
-        return _JSON_ARGUMENT.sub(_mask, _JSON_STRING.sub(lambda found: redacted[found[0]], text))
+        return _JSON_ARGUMENT.sub(_mask, _JSON_STRING.sub(lambda match: redacted[match[0]], text))
     for secret in sorted(known, key=len, reverse=True):
         text = text.replace(secret, MASK)
     for pattern in _PATTERNS:
@@ -95,10 +95,10 @@ def redact(text: str) -> str:
     return text
 
 
-def _mask(found: re.Match[str]) -> str:
-    before, secret = found.groups()
-    mark = secret[0] if secret.startswith(("'", '"')) else ""
-    return f"{before}{mark}{MASK}{mark}"
+def _mask(match: re.Match[str]) -> str:
+    before, secret = match.groups()
+    delimiter = secret[0] if secret.startswith(("'", '"')) else ""
+    return f"{before}{delimiter}{MASK}{delimiter}"
 
 
 def _is_json(text: str) -> bool:

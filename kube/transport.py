@@ -27,7 +27,7 @@ from kube.proxy import checked_url, proxy_for
 from kube.redaction import redact
 
 USER_AGENT = "meshproof"
-"""Identifies us in audit logs, and as the field manager of what we write."""
+"""Appears in audit logs and as the field manager."""
 
 IDLE_CONNECTIONS = 16
 SUBPROTOCOLS = ("v5.channel.k8s.io", "v4.channel.k8s.io")
@@ -73,7 +73,7 @@ class Transport:
         self.close()
 
     def close(self) -> None:
-        """Close idle connections. Streams are closed by whoever opened them."""
+        """Close idle connections. Callers close their own streams."""
         for pool in self._pools.values():
             pool.clear()
 
@@ -103,10 +103,10 @@ class Transport:
         """
         url = self.server + path + (f"?{urlencode(query)}" if query else "")
         data = None if body is None else json.dumps(body)
-        kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
+        content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
 
         def send(credential: Credential, pool: urllib3.PoolManager) -> urllib3.BaseHTTPResponse:
-            headers = urllib3.HTTPHeaderDict({"Accept": "application/json", "Content-Type": kind})
+            headers = urllib3.HTTPHeaderDict({"Accept": "application/json", "Content-Type": content_type})
             for name, value in self._headers_with(credential):
                 headers.add(name, value.encode().decode("latin-1"))  # UTF-8 on the wire, as Go sends it
             return pool.urlopen(
@@ -124,7 +124,7 @@ class Transport:
         """Open a `websocket.WebSocket` to a pod's exec or portforward subresource. The timeout is in seconds.
 
         Raises:
-            websocket.WebSocketException: the handshake failed; WebSocketBadStatusException has the server's answer.
+            websocket.WebSocketException: the handshake failed; WebSocketBadStatusException has the response.
             OSError: there is no connection.
             KubeconfigError: the credential could not be renewed.
         """
@@ -154,7 +154,7 @@ class Transport:
         return self._headers + ([("Authorization", credential.authorization)] if credential.authorization else [])
 
     def _authenticate(self) -> tuple[Credential, urllib3.PoolManager]:
-        """The current credential, and connections that present its certificate. As in kubectl, none without TLS."""
+        """Return the current credential and a pool that presents its certificate. As in kubectl, HTTP is anonymous."""
         with self._lock:
             credential = self._credentials.current() if self._url.scheme == "https" else Credential()
             if credential.key_pair not in self._pools:
@@ -180,7 +180,7 @@ class Transport:
         return urllib3.ProxyManager(str(proxy.url), proxy_headers=login, **options)
 
     def _connect(self, manager: urllib3.PoolManager, timeout: float) -> Any:
-        """A socket connected the way the pool connects: websocket-client would apply proxy rules of its own."""
+        """Connect a socket with the pool's settings: websocket-client would apply its own proxy rules."""
         pool = manager.connection_from_url(self.server)
         peer = manager.proxy or self._url
         connection: Any = pool.ConnectionCls(
@@ -198,7 +198,7 @@ class Transport:
 
 
 def status_message(body: bytes) -> str:
-    """The message of a Kubernetes Status object, or the start of any other body. A gateway may echo our headers."""
+    """Return the message of a Status object or the start of another body, redacted: a gateway may echo headers."""
     text = redact(body.decode("utf-8", "replace"))
     try:
         return str(json.loads(text).get("message", ""))

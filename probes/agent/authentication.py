@@ -1,4 +1,4 @@
-"""Getting in: how far one comes at a server that asks for TLS, a certificate or a password."""
+"""Attempt TLS handshakes and logins against a database, and report the stage that each one reaches."""
 
 from __future__ import annotations
 
@@ -12,82 +12,84 @@ from probes.agent.postgres import PG_TLS_REQUEST, log_in
 from probes.agent.tls import listen_for, reach, secure
 
 
-def enter(operation: dict[str, Any], end: float) -> dict[str, Any]:
-    """Try every entrance: those of one port one after the other, so that no server has too many clients at once.
+def enter(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+    """Run `attempt_login` for each of `targets`, with `timeout`; return {"targets": [result, ...]}.
 
-    A port that did not answer is not tried again: each further attempt would wait as long, and say no more.
+    Attempts on one port are sequential, to stay below the server's connection limit, and stop after a connect timeout.
     """
-    import threading  # these take a while to import, and few plans need them
+    import threading  # slow to import and rarely needed
 
-    answers: list[dict[str, Any]] = [{} for _ in operation["targets"]]
+    results: list[dict[str, Any]] = [{} for _ in operation["targets"]]
     by_port: dict[tuple[str, int], list[int]] = {}
-    for number, target in enumerate(operation["targets"]):
-        by_port.setdefault((target["address"], target["port"]), []).append(number)
+    for index, target in enumerate(operation["targets"]):
+        by_port.setdefault((target["address"], target["port"]), []).append(index)
 
-    def work(numbers: list[int]) -> None:
-        silent = False
-        for number in numbers:
-            if silent:
-                answers[number] = {"outcome": DROPPED, "detail": "no answer to an attempt before"}
+    def attempt_port(indexes: list[int]) -> None:
+        timed_out = False
+        for index in indexes:
+            if timed_out:
+                results[index] = {"outcome": DROPPED, "detail": "skipped: an earlier attempt timed out"}
                 continue
-            answers[number] = try_entrance(operation["targets"][number], operation["timeout"], end)
-            silent = answers[number]["outcome"] == DROPPED
+            results[index] = try_entrance(operation["targets"][index], operation["timeout"], deadline)
+            timed_out = results[index]["outcome"] == DROPPED
 
-    threads = [threading.Thread(target=work, args=(numbers,)) for numbers in by_port.values()]
+    threads = [threading.Thread(target=attempt_port, args=(indexes,)) for indexes in by_port.values()]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
-    return {"targets": answers}
+    return {"targets": results}
 
 
-def try_entrance(target: dict[str, Any], timeout: float, end: float) -> dict[str, Any]:
-    """Connect, ask for TLS, agree on it, and log in or say something; as far as the other side goes along.
+def try_entrance(target: dict[str, Any], timeout: float, deadline: float) -> dict[str, Any]:
+    """Connect, negotiate TLS, then log in or send a request.
 
-    Gives back the TCP `outcome`, and when it is open: `declined`, what was said to the request for TLS where that was
-    not yes; `secured` and `protocol` after a handshake; `chain`, the other side's certificates (base64 DER), also of a
-    handshake that failed after them; `distrust`, why they were not believed; `alert` when we were refused in words of
-    TLS; what `log_in` tells; `heard` (base64); `closed` when the other side hung up, and `detail` of any other failure.
+    The target has the keys of `handshake` and optionally `upgrade` (send PostgreSQL's SSLRequest first), `ca` (PEM;
+    verify the server against it), `startup` (login parameters) and `password`.
+
+    Returns:
+        The keys of `handshake` except `certificate`, those of `log_in`, and where they apply `declined` (the reply to
+        SSLRequest, unless "S") and `verify_error` (why the server's certificate is not trusted).
     """
     import base64
     import ssl
 
     chain: list[bytes] = []
-    timeout = max(0.001, min(timeout, end - time.monotonic()))
-    sock, answer = reach(target, timeout)
+    timeout = max(0.001, min(timeout, deadline - time.monotonic()))
+    sock, result = reach(target, timeout)
     if sock is None:
-        return answer
+        return result
     try:
         sock.settimeout(timeout)
         if target.get("upgrade"):
             sock.sendall(struct.pack("!ii", 8, PG_TLS_REQUEST))
-            said = sock.recv(1)
-            if said != b"S":
-                answer["declined"] = said.decode("ascii", "replace")
-                return answer
+            reply = sock.recv(1)
+            if reply != b"S":
+                result["declined"] = reply.decode("ascii", "replace")
+                return result
         if not target.get("plain"):
             sock = secure(sock, target, chain)
-            answer["secured"], answer["protocol"] = True, sock.version()
+            result["secured"], result["protocol"] = True, sock.version()
         if target.get("startup"):
-            log_in(sock, target["startup"], target.get("password") or "", answer)
+            log_in(sock, target["startup"], target.get("password") or "", result)
         elif target.get("request"):
             sock.sendall(base64.b64decode(target["request"]))
-            heard = listen_for(sock, timeout)
-            answer["closed"] = heard == b""
-            answer["response"] = base64.b64encode(heard or b"").decode("ascii")
+            response = listen_for(sock, timeout)
+            result["closed"] = response == b""
+            result["response"] = base64.b64encode(response or b"").decode("ascii")
     except ssl.SSLCertVerificationError as error:
-        answer["verify_error"] = error.verify_message
+        result["verify_error"] = error.verify_message
     except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
-        answer["closed"], answer["detail"] = True, "hung up without a word of TLS"
+        result["closed"], result["detail"] = True, "connection closed without a TLS alert"
     except ssl.SSLError as error:
-        said_of_it = "%s: %s" % (error.reason, error) if error.reason else str(error)
-        answer["alert" if "ALERT" in said_of_it else "detail"] = said_of_it
+        message = "%s: %s" % (error.reason, error) if error.reason else str(error)
+        result["alert" if "ALERT" in message else "detail"] = message
     except EOFError:
-        answer["closed"] = True
+        result["closed"] = True
     except OSError as error:
-        answer["closed"] = error.errno in (errno.ECONNRESET, errno.EPIPE)
-        answer["detail"] = str(error)
+        result["closed"] = error.errno in (errno.ECONNRESET, errno.EPIPE)
+        result["detail"] = str(error)
     finally:
         sock.close()
-        answer["chain"] = [base64.b64encode(certificate).decode("ascii") for certificate in chain]
-    return answer
+        result["chain"] = [base64.b64encode(certificate).decode("ascii") for certificate in chain]
+    return result

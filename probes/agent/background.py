@@ -1,4 +1,4 @@
-"""Processes that go on when the agent has gone: how they begin, are asked, and end."""
+"""Start and query the daemons (listeners, packet captures) that outlive one run of the agent."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from probes.agent.sockets import BUFFER, CONTROL_TIMEOUT
 
 
 class Standing:
-    """What goes on in a process of its own when the agent has gone, with a control socket and an end."""
+    """An epoll loop that is addressed by `name` over a control socket and exits after `lifetime` seconds."""
 
     def __init__(self, spec: dict[str, Any]) -> None:
         self.end = time.monotonic() + spec["lifetime"]
@@ -26,28 +26,28 @@ class Standing:
         self.watch(self.control, self.on_control)
 
     def watch(self, sock: socket.socket, handler: Any) -> None:
-        """Call the handler when there is something to read."""
+        """Call `handler(mask)` when the socket is readable."""
         self.handlers[sock.fileno()] = handler
         self.poll.register(sock.fileno(), select.EPOLLIN)
 
     def forget(self, sock: socket.socket) -> None:
-        """Close a connection."""
+        """Unregister and close a connection."""
         del self.handlers[sock.fileno()]
         sock.close()
 
     def serve(self) -> None:
-        """Serve until stopped or until the end."""
+        """Dispatch events until stopped or expired."""
         while self.running:
-            left = self.end - time.monotonic()
-            if left <= 0:
+            remaining = self.end - time.monotonic()
+            if remaining <= 0:
                 return
-            for fd, mask in self.poll.poll(left, 64):
+            for fd, mask in self.poll.poll(remaining, 64):
                 handler = self.handlers.get(fd)
                 if handler is not None:
                     handler(mask)
 
     def on_control(self, _mask: int) -> None:
-        """Hear one line, and answer it."""
+        """Accept a control connection and handle its command."""
         try:
             connection, _ = self.control.accept()
             connection.settimeout(CONTROL_TIMEOUT)
@@ -55,40 +55,40 @@ class Standing:
         except OSError:
             return
 
-    def answer(self, connection: socket.socket, word: bytes) -> None:
-        """Say how things stand; "stop" is the end as well."""
+    def answer(self, connection: socket.socket, command: bytes) -> None:
+        """Reply with the state as JSON; exit afterwards if the command is "stop"."""
         connection.sendall(json.dumps(self.state()).encode())
         connection.close()
-        if word == b"stop":
+        if command == b"stop":
             self.running = False
 
     def state(self) -> dict[str, Any]:
-        """How things stand."""
+        """Return the data collected so far."""
         raise NotImplementedError
 
 
 def control_name(name: str) -> str:
-    """An abstract socket: no file, gone with the process, private to the network namespace."""
+    """Return an abstract socket address: it needs no file and is private to the network namespace."""
     return "\0meshproof/" + name
 
 
-def ask_standing(name: str, word: bytes, patience: float = CONTROL_TIMEOUT) -> dict[str, Any]:
-    """Ask a process that goes on by itself. Raises OSError when there is none of that name, or no answer."""
+def ask_standing(name: str, command: bytes, timeout: float = CONTROL_TIMEOUT) -> dict[str, Any]:
+    """Send a command to a daemon and return its state. Raises OSError if it is absent or does not reply."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
-        sock.settimeout(patience)
+        sock.settimeout(timeout)
         sock.connect(control_name(name))
-        sock.sendall(word)
-        answer = b""
+        sock.sendall(command)
+        response = b""
         while True:
             data = sock.recv(BUFFER)
             if not data:
-                state: dict[str, Any] = json.loads(answer)
+                state: dict[str, Any] = json.loads(response)
                 return state
-            answer += data
+            response += data
 
 
-def start(kind: type[Standing], operation: dict[str, Any]) -> dict[str, Any]:
-    """Start that in a process that outlives the agent, unless it runs already; how things stand there."""
+def start(daemon_class: type[Standing], operation: dict[str, Any]) -> dict[str, Any]:
+    """Start a daemon unless one of that name is running; return its state and whether it was `started`."""
     try:
         return dict(ask_standing(operation["name"], b"counters"), started=False)
     except OSError:
@@ -98,45 +98,45 @@ def start(kind: type[Standing], operation: dict[str, Any]) -> dict[str, Any]:
     if child == 0:
         os.close(reader)
         become_daemon(writer)
-        run_standing(kind, operation, writer)
+        run_standing(daemon_class, operation, writer)
     os.close(writer)
     os.waitpid(child, 0)
     with os.fdopen(reader, "rb") as pipe:
         report = pipe.read()
     if not report:
-        raise OSError("it ended before it was ready")
+        raise OSError("the daemon exited during startup")
     state: dict[str, Any] = json.loads(report)
     if "error" not in state:
         state["started"] = True
     return state
 
 
-def become_daemon(keep: int) -> None:
-    """Leave the exec behind: own session, no terminal, no inherited descriptor but one."""
+def become_daemon(keep_fd: int) -> None:
+    """Detach from the exec session and close all inherited descriptors except one."""
     os.setsid()
     if os.fork():
         os._exit(0)
-    nothing = os.open(os.devnull, os.O_RDWR)
+    devnull = os.open(os.devnull, os.O_RDWR)
     for fd in (0, 1, 2):
-        os.dup2(nothing, fd)
-    os.closerange(3, keep)
-    os.closerange(keep + 1, 256)
+        os.dup2(devnull, fd)
+    os.closerange(3, keep_fd)
+    os.closerange(keep_fd + 1, 256)
     os.chdir("/")
 
 
-def run_standing(kind: type[Standing], operation: dict[str, Any], report: int) -> None:
-    """Get ready, tell the agent how it went, serve, end."""
+def run_standing(daemon_class: type[Standing], operation: dict[str, Any], pipe_fd: int) -> None:
+    """Write the initial state or an error to the pipe, then serve. Never returns."""
     status = 1
     try:
         try:
-            standing = kind(operation)
-            answer = standing.state()
+            daemon = daemon_class(operation)
+            state = daemon.state()
         except OSError as error:
-            answer = {"error": "%s: %s" % (operation["op"], error)}
-        os.write(report, json.dumps(answer).encode())
-        os.close(report)
-        if "error" not in answer:
-            standing.serve()
+            state = {"error": "%s: %s" % (operation["op"], error)}
+        os.write(pipe_fd, json.dumps(state).encode())
+        os.close(pipe_fd)
+        if "error" not in state:
+            daemon.serve()
             status = 0
     finally:
         os._exit(status)

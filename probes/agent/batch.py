@@ -1,4 +1,4 @@
-"""Probes of one kind in flight at once, and the one event loop that drives all batches of an operation."""
+"""Run batches of concurrent probes on one epoll loop and collect their results in columns."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from probes.agent.outcomes import INCONCLUSIVE, OPEN
 
 
 class Batch:
-    """Probes of one kind. Subclasses launch them, take events, and call `finish` once for each."""
+    """Probes of one kind, as `probing.probe` specifies them. Subclasses call `finish` for each."""
 
     def __init__(self, spec: dict[str, Any]) -> None:
         self.kind: str = spec["kind"]
@@ -33,7 +33,7 @@ class Batch:
         self.left = size
 
     def finish(self, index: int, outcome: str, rtt: float | None = None, **columns: Any) -> None:
-        """Note what came of a probe; only the first word counts."""
+        """Record a probe's outcome and RTT (seconds), unless it already has an outcome."""
         if self.outcome[index] is not None:
             return
         self.outcome[index] = outcome
@@ -44,28 +44,28 @@ class Batch:
         if outcome != OPEN:
             self.failed += 1
             if self.failed == self.patience:
-                self.give_up("not tried: %d before it got no answer" % self.failed)
+                self.give_up("skipped after %d failed probes" % self.failed)
 
     def give_up(self, reason: str) -> None:
-        """Say inconclusive for every probe that has no outcome yet."""
+        """Mark all unfinished probes inconclusive."""
         for index, outcome in enumerate(self.outcome):
             if outcome is None:
                 self.finish(index, INCONCLUSIVE, detail=reason)
 
     def open(self, loop: Loop) -> None:
-        """Get ready."""
+        """Attach the batch to the event loop."""
         raise NotImplementedError
 
     def pump(self, now: float) -> float:
-        """Launch, repeat and expire what is due; the time of the next thing to do."""
+        """Launch, retransmit and expire the probes that are due; return the next wake-up time."""
         raise NotImplementedError
 
     def close(self) -> None:
-        """Let go of every socket."""
+        """Close all sockets."""
         raise NotImplementedError
 
     def result(self) -> dict[str, Any]:
-        """The columns, each as its distinct values and, where there is more than one, an index per probe."""
+        """Return the RTTs in microseconds and the dictionary-encoded columns."""
         columns = dict(self.columns, outcome=self.outcome)
         return {
             "kind": self.kind,
@@ -77,26 +77,26 @@ class Batch:
 
 
 def encode_column(values: list[Any]) -> dict[str, Any]:
-    """Most columns hold one value or few: write each once and point at it."""
-    places: dict[Any, int] = {}
-    index = [places.setdefault(value, len(places)) for value in values]
-    return {"values": list(places), "index": index if len(places) > 1 else None}
+    """Dictionary-encode a column: its distinct `values`, and an `index` per row unless there is only one value."""
+    positions: dict[Any, int] = {}
+    index = [positions.setdefault(value, len(positions)) for value in values]
+    return {"values": list(positions), "index": index if len(positions) > 1 else None}
 
 
 class Loop:
-    """One epoll for all batches of an operation."""
+    """The epoll instance that the batches of an operation share."""
 
     def __init__(self) -> None:
         self.poll = select.epoll()
         self.handlers: dict[int, Any] = {}
 
     def watch(self, sock: socket.socket, mask: int, handler: Any) -> None:
-        """Call `handler(fd, mask)` when something happens to the socket. Closing the socket ends it."""
+        """Call `handler(fd, mask)` for events on the socket, until it is closed."""
         self.handlers[sock.fileno()] = handler
         self.poll.register(sock.fileno(), mask)
 
-    def run(self, batches: list[Batch], end: float) -> None:
-        """Drive the batches until all probes have an outcome or the time is up."""
+    def run(self, batches: list[Batch], deadline: float) -> None:
+        """Run the batches until every probe has an outcome or the deadline passes."""
         try:
             for batch in batches:
                 try:
@@ -106,15 +106,15 @@ class Loop:
             active = [batch for batch in batches if batch.left]
             while active:
                 now = time.monotonic()
-                if now >= end:
+                if now >= deadline:
                     break
                 wake = min(batch.pump(now) for batch in active)
                 active = [batch for batch in active if batch.left]
                 if active:
-                    for fd, mask in self.poll.poll(max(0.0, min(wake, end) - time.monotonic()), 256):
+                    for fd, mask in self.poll.poll(max(0.0, min(wake, deadline) - time.monotonic()), 256):
                         self.handlers[fd](fd, mask)
         finally:
             for batch in batches:
-                batch.give_up("the plan's deadline came first")
+                batch.give_up("the agent's deadline was exceeded")
                 batch.close()
             self.poll.close()

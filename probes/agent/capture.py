@@ -1,4 +1,4 @@
-"""What is on the wire: packets taken on interfaces, and sent as they are."""
+"""Capture packets through a BPF filter, and send crafted packets."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PACKET_OUTGOING = 4
 
 
 class Captures(Standing):
-    """Takes packets on the interfaces towards some addresses, as far as a filter in the kernel lets them through."""
+    """A packet capture on the egress interfaces for a set of addresses."""
 
     def __init__(self, spec: dict[str, Any]) -> None:
         super().__init__(spec)
@@ -29,7 +29,7 @@ class Captures(Standing):
         self.sockets = [self.open(name, spec["filter"]) for name in sorted(set(self.toward.values()))]
 
     def open(self, interface: str, program: list[list[int]]) -> socket.socket:
-        """A socket that takes nothing before its filter is in force, and then what passes that interface."""
+        """Open a packet socket. It is bound last, so that it receives nothing before the filter is attached."""
         sock = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, 0)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
         sock.setsockopt(socket.SOL_SOCKET, SO_TIMESTAMPNS, 1)
@@ -39,7 +39,7 @@ class Captures(Standing):
         return sock
 
     def take(self, sock: socket.socket) -> None:
-        """Take what there is: [time, interface, whether it went out there, packet]."""
+        """Store the queued packets as [Unix time, interface, outgoing, base64 from the IP header on]."""
         from binascii import b2a_base64
 
         while True:
@@ -56,7 +56,7 @@ class Captures(Standing):
             self.packets.append([seconds, address[0], outgoing, b2a_base64(data, newline=False).decode("ascii")])
 
     def state(self) -> dict[str, Any]:
-        """The packets so far, the interface towards each address, and how many packets there was no room for."""
+        """Return the `packets`, the interface `toward` each address and the number of packets `lost` to overflow."""
         for sock in self.sockets:
             self.take(sock)
             self.lost += struct.unpack("II", sock.getsockopt(SOL_PACKET, PACKET_STATISTICS, 8))[1]
@@ -64,15 +64,15 @@ class Captures(Standing):
 
 
 def attach_filter(sock: socket.socket, program: list[list[int]]) -> None:
-    """Have the kernel give the socket only what a classic BPF program lets through. Raises OSError."""
+    """Attach a classic BPF program, [[code, jt, jf, k], ...]. Raises OSError."""
     from array import array
 
-    code = array("B", b"".join(struct.pack("=HBBI", *step) for step in program))
+    code = array("B", b"".join(struct.pack("=HBBI", *instruction) for instruction in program))
     sock.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("HP", len(program), code.buffer_info()[0]))
 
 
 def interface_toward(address: str) -> str:
-    """The interface that packets to that address leave by. Raises OSError when there is no way to it."""
+    """Return the egress interface for an address. Raises OSError if there is no route."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 0) as sock:
         sock.settimeout(CONTROL_TIMEOUT)
         hops = parse_route(route_to(sock, address))["hops"]
@@ -81,28 +81,31 @@ def interface_toward(address: str) -> str:
     return socket.if_indextoname(hops[0][1])
 
 
-def capture(operation: dict[str, Any], _end: float) -> dict[str, Any]:
-    """Begin to take packets."""
+def capture(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+    """Start a daemon that captures up to `max_packets` matching `filter` on the interfaces `toward` some addresses."""
     return start(Captures, operation)
 
 
-def send(operation: dict[str, Any], end: float) -> dict[str, Any]:
-    """Send bytes as they are; for each why the kernel would not, or ""."""
+def send(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+    """Send `packets`, [[address, port, base64], ...], from `source`, `copies` times at `interval`.
+
+    They are the payload of UDP if `protocol` is 17, otherwise of IP. Returns `errors`: one per packet, "" if sent.
+    """
     from binascii import a2b_base64
 
     protocol = operation["protocol"]
-    style = socket.SOCK_DGRAM if protocol == socket.IPPROTO_UDP else socket.SOCK_RAW
-    refusals = [""] * len(operation["packets"])
-    with socket.socket(socket.AF_INET, style, protocol) as sock:
-        sock.settimeout(max(0.001, end - time.monotonic()))
+    socket_type = socket.SOCK_DGRAM if protocol == socket.IPPROTO_UDP else socket.SOCK_RAW
+    errors = [""] * len(operation["packets"])
+    with socket.socket(socket.AF_INET, socket_type, protocol) as sock:
+        sock.settimeout(max(0.001, deadline - time.monotonic()))
         if operation.get("source"):
             sock.bind((operation["source"], 0))
-        for number in range(operation["copies"]):
-            if number:
-                time.sleep(operation["interval"])  # a queue that was full is empty again by then
-            for place, (address, port, data) in enumerate(operation["packets"]):
+        for copy in range(operation["copies"]):
+            if copy:
+                time.sleep(operation["interval"])  # lets a full queue drain
+            for index, (address, port, data) in enumerate(operation["packets"]):
                 try:
                     sock.sendto(a2b_base64(data), (address, port))
                 except OSError as error:
-                    refusals[place] = error.strerror or str(error)
-    return {"errors": refusals}
+                    errors[index] = error.strerror or str(error)
+    return {"errors": errors}

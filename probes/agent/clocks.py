@@ -1,4 +1,4 @@
-"""The own clock beside the runner's."""
+"""Exchange timestamps with the runner over the exec stream, to measure a node's clock offset."""
 
 from __future__ import annotations
 
@@ -10,22 +10,25 @@ from typing import Any
 CLOCK_MARK = b"\x1eCLOCK\n"
 
 
-def clock(operation: dict[str, Any], end: float) -> dict[str, Any]:
-    """Ask the runner for its time, again and again: the quickest answer tells most. Raises OSError without any."""
+def clock(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+    """Request the runner's time up to `rounds` times, until a round trip is within `target_rtt` or `timeout` passes.
+
+    Returns `rounds` of Unix times: [[local before, runner, local after], ...]. Raises OSError if there is no reply.
+    """
     rounds: list[list[float]] = []
-    end = min(end, time.monotonic() + operation["timeout"])
+    deadline = min(deadline, time.monotonic() + operation["timeout"])
     while len(rounds) < operation["rounds"]:
         before, started = time.time(), time.monotonic()
         sys.stdout.buffer.write(CLOCK_MARK)
         sys.stdout.buffer.flush()
-        # Nothing can be waiting in the buffer: the runner speaks only when it is asked.
-        if not select.select([0], [], [], max(0.0, end - time.monotonic()))[0]:
+        # select() cannot miss buffered input: the runner writes only in reply.
+        if not select.select([0], [], [], max(0.0, deadline - time.monotonic()))[0]:
             break
-        theirs = float(sys.stdin.buffer.readline())
-        took = time.monotonic() - started
-        rounds.append([before, theirs, before + took])
-        if took <= operation["target_rtt"] or time.monotonic() >= end:
+        runner_time = float(sys.stdin.buffer.readline())
+        rtt = time.monotonic() - started
+        rounds.append([before, runner_time, before + rtt])
+        if rtt <= operation["target_rtt"] or time.monotonic() >= deadline:
             break
     if not rounds:
-        raise OSError("the runner did not tell its time")
+        raise OSError("the runner sent no timestamp")
     return {"rounds": rounds}

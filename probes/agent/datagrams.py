@@ -1,4 +1,4 @@
-"""Probes that are datagrams: sent, repeated and told apart, whatever they carry."""
+"""Send and retransmit datagram probes, and match replies and ICMP errors to them."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ from probes.agent.sockets import BUFFER
 
 
 class DatagramBatch(Batch):
-    """Datagrams, all through one socket, told apart by what they carry. Subclasses say what that is."""
+    """Probes that share one socket and are identified by their payload, which subclasses define."""
 
     def __init__(self, spec: dict[str, Any]) -> None:
         super().__init__(spec)
         self.nonce = bytes.fromhex(spec["mark"]) if "mark" in spec else os.urandom(8)
         self.interval = self.timeout / self.tries
         self.sent: dict[int, list[float]] = {}
-        # When to repeat or to give up, in the order of time because the interval is always the same.
+        # Retransmission timers. The interval is constant, so appending keeps them sorted.
         self.due: deque[tuple[float, int]] = deque()
         self.remarks: dict[int, str] = {}
         self.sock: socket.socket
 
     def open(self, loop: Loop) -> None:
-        """Open the socket, with its error queue."""
+        """Open the socket and enable its error queue."""
         self.sock = self.make_socket()
         self.sock.setblocking(False)
         self.sock.setsockopt(socket.IPPROTO_IP, IP_RECVERR, 1)
@@ -47,7 +47,7 @@ class DatagramBatch(Batch):
             self.sock.close()
 
     def pump(self, now: float) -> float:
-        """Repeat or expire what is due, then fill the window."""
+        """Retransmit or expire the probes that are due, then fill the window."""
         while self.due and self.due[0][0] <= now:
             index = self.due.popleft()[1]
             if self.outcome[index] is not None:
@@ -67,19 +67,19 @@ class DatagramBatch(Batch):
         return self.due[0][0] if self.due else now
 
     def send(self, index: int) -> None:
-        """Send one datagram. An error that the kernel reports now may belong to an earlier one: read those first."""
+        """Send one datagram. A send error may belong to an earlier one, so drain the error queue and retry first."""
         attempt = len(self.sent[index])
         datagram = self.build(index, attempt)
-        now = time.monotonic()  # before sending: on one machine the answer can be there when the call returns
-        stuck = False
+        now = time.monotonic()  # before sending: a local reply can arrive before sendto returns
+        retried = False
         while True:
             try:
                 self.sock.sendto(datagram, tuple(self.targets[index][:2]))
             except BlockingIOError:
-                pass  # the queue is full: as if lost, the next try follows
+                pass  # send buffer full: treat as packet loss
             except OSError as error:
-                if self.read_errors() or not stuck:
-                    stuck = True
+                if self.read_errors() or not retried:
+                    retried = True
                     continue
                 outcome, detail = outcome_of_errno(error.errno or 0)
                 self.finish(index, outcome, sends=attempt + 1, detail="send: %s" % detail)
@@ -89,7 +89,7 @@ class DatagramBatch(Batch):
         self.due.append((now + self.interval, index))
 
     def on_event(self, _fd: int, mask: int) -> None:
-        """Answers, or errors."""
+        """Read pending errors and replies."""
         if mask & select.EPOLLERR:
             self.read_errors()
         if not mask & select.EPOLLIN:
@@ -103,10 +103,10 @@ class DatagramBatch(Batch):
                 self.read_errors()
                 continue
             now = time.monotonic()
-            answer = self.understand(data, ancillary)
-            if answer is None:
+            reply = self.understand(data, ancillary)
+            if reply is None:
                 continue
-            index, attempt, outcome, columns = answer
+            index, attempt, outcome, columns = reply
             if not 0 <= index < len(self.targets) or attempt >= len(self.sent.get(index, ())):
                 continue
             if address[0] != self.targets[index][0]:
@@ -118,56 +118,56 @@ class DatagramBatch(Batch):
             self.finish(index, OPEN, rtt=now - self.sent[index][attempt], sends=attempt + 1, **columns)
 
     def read_errors(self) -> int:
-        """Empty the error queue; how many entries there were."""
+        """Drain the error queue and return the number of entries."""
         entries = 0
         while True:
             entry = read_notice(self.sock)
             if entry is None:
-                # Only now: an error that came meanwhile is in the queue too, and will be read from there.
+                # Clear SO_ERROR last: an error that arrives meanwhile is also queued, so it is not lost.
                 self.sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
                 return entries
             entries += 1
-            quoted, address, notice = entry
-            if notice is None:
+            quoted, address, icmp_error = entry
+            if icmp_error is None:
                 continue
-            if notice.too_large:
-                self.too_large(quoted, address, notice)
+            if icmp_error.too_large:
+                self.too_large(quoted, address, icmp_error)
                 continue
             index = self.whose(quoted, address)
             if index is not None:
-                outcome, detail = outcome_of_notice(notice, self.targets[index][0])
+                outcome, detail = outcome_of_notice(icmp_error, self.targets[index][0])
                 sends = max(1, len(self.sent.get(index, ())))
-                self.finish(index, outcome, sends=sends, offender=notice.offender, detail=detail)
+                self.finish(index, outcome, sends=sends, offender=icmp_error.offender, detail=detail)
 
-    def too_large(self, quoted: bytes, address: Any, notice: Notice) -> None:
-        """A datagram of ours was too large for somebody: not one of these, which fit everywhere."""
+    def too_large(self, quoted: bytes, address: Any, icmp_error: Notice) -> None:
+        """Handle "fragmentation needed", which only PMTU probes expect."""
 
     def waiting_for(self, address: Any) -> int | None:
-        """The probe in flight to that address and port, when the quoted bytes do not tell."""
+        """Find a pending probe by address and port, for ICMP errors that quote too few bytes."""
         for index in self.sent:
             if self.outcome[index] is None and tuple(self.targets[index][:2]) == tuple(address[:2]):
                 return index
         return None
 
     def make_socket(self) -> socket.socket:
-        """A UDP socket."""
+        """Create a UDP socket."""
         return socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
 
     def body(self, index: int, attempt: int) -> bytes:
-        """What every datagram carries: a token that nobody can guess."""
+        """Return the token that identifies the batch, probe and attempt."""
         return TOKEN.pack(self.nonce, index, attempt)
 
     def build(self, index: int, attempt: int) -> bytes:
-        """The datagram."""
+        """Build the datagram for one attempt."""
         raise NotImplementedError
 
     def understand(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
-        """(probe, try, outcome, columns) of an answer, None for anybody else's."""
+        """Return (probe index, attempt, outcome, columns), or None for an unrelated datagram."""
         raise NotImplementedError
 
     def whose(self, quoted: bytes, address: Any) -> int | None:
-        """The probe that an ICMP error quotes."""
+        """Return the index of the probe that an ICMP error quotes."""
         raise NotImplementedError
 
 
-TOKEN = struct.Struct("!8sIB")  # nonce of the batch, probe, try
+TOKEN = struct.Struct("!8sIB")  # batch nonce, probe index, attempt

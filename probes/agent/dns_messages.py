@@ -1,4 +1,4 @@
-"""DNS messages (RFC 1035): a question, and what an answer says."""
+"""Encode DNS queries and parse DNS responses (RFC 1035)."""
 
 from __future__ import annotations
 
@@ -13,24 +13,27 @@ DNS_IN = 1
 RCODES = {0: "NOERROR", 1: "FORMERR", 2: "SERVFAIL", 3: "NXDOMAIN", 4: "NOTIMP", 5: "REFUSED"}
 
 
-def dns_question(number: int, name: str, kind: str) -> bytes:
-    """A query, recursion desired. SRV answers are long, so theirs may be (RFC 6891)."""
+def dns_question(query_id: int, name: str, record_type: str) -> bytes:
+    """Build a recursive query. SRV queries use EDNS(0) (RFC 6891), because their responses are large."""
     labels = b"".join(bytes([len(label)]) + label.encode("ascii") for label in name.rstrip(".").split("."))
-    large = kind == "SRV"
-    header = struct.pack("!HHHHHH", number, 0x0100, 1, 0, 0, int(large))
-    option = struct.pack("!BHHIH", 0, OPT, PAYLOAD, 0, 0) if large else b""
-    return header + labels + b"\0" + struct.pack("!HH", RECORD_KINDS[kind], DNS_IN) + option
+    edns = record_type == "SRV"
+    header = struct.pack("!HHHHHH", query_id, 0x0100, 1, 0, 0, int(edns))
+    option = struct.pack("!BHHIH", 0, OPT, PAYLOAD, 0, 0) if edns else b""
+    return header + labels + b"\0" + struct.pack("!HH", RECORD_KINDS[record_type], DNS_IN) + option
 
 
-def read_answer(data: bytes, number: int) -> dict[str, Any] | None:
-    """Code and records of an answer; None when it is not one to that query. What cannot be read ends the list."""
+def read_answer(data: bytes, query_id: int) -> dict[str, Any] | None:
+    """Parse a response, or return None if it does not match the query ID.
+
+    Records are [owner, type, TTL, value]. Parsing stops at the first invalid one and sets `malformed`.
+    """
     if len(data) < 12:
         return None
     identifier, flags, questions, answers, authorities, additional = struct.unpack_from("!HHHHHH", data)
-    if identifier != number or not flags & 0x8000:
+    if identifier != query_id or not flags & 0x8000:
         return None
     sections: list[list[Any]] = [[], [], []]
-    read: dict[str, Any] = {
+    response: dict[str, Any] = {
         "code": RCODES.get(flags & 15, "RCODE%d" % (flags & 15)),
         "truncated": bool(flags & 0x0200),
         "answers": sections[0],
@@ -38,44 +41,44 @@ def read_answer(data: bytes, number: int) -> dict[str, Any] | None:
         "malformed": False,
     }
     try:
-        place = 12
+        offset = 12
         for _ in range(questions):
-            place = read_name(data, place)[1] + 4
+            offset = read_name(data, offset)[1] + 4
         for section, size in ((sections[0], answers), (sections[1], authorities), (sections[2], additional)):
             for _ in range(size):
-                owner, place = read_name(data, place)
-                kind, _class, ttl, length = struct.unpack_from("!HHIH", data, place)
-                place += 10
-                if kind in KIND_NAMES:
-                    section.append([owner, KIND_NAMES[kind], ttl, record_value(data, place, kind)])
-                place += length
+                owner, offset = read_name(data, offset)
+                record_type, _class, ttl, length = struct.unpack_from("!HHIH", data, offset)
+                offset += 10
+                if record_type in KIND_NAMES:
+                    section.append([owner, KIND_NAMES[record_type], ttl, record_value(data, offset, record_type)])
+                offset += length
     except (struct.error, IndexError, OSError):
-        read["malformed"] = True
-    return read
+        response["malformed"] = True
+    return response
 
 
-def record_value(data: bytes, place: int, kind: int) -> str:
-    """What a record says, as zone files write it; of SOA only whose it is."""
-    if kind == RECORD_KINDS["A"]:
-        return socket.inet_ntoa(data[place : place + 4])
-    if kind == RECORD_KINDS["SRV"]:
-        priority, weight, port = struct.unpack_from("!HHH", data, place)
-        return "%d %d %d %s" % (priority, weight, port, read_name(data, place + 6)[0])
-    return read_name(data, place)[0]
+def record_value(data: bytes, offset: int, record_type: int) -> str:
+    """Format RDATA as in a zone file; for SOA, only MNAME."""
+    if record_type == RECORD_KINDS["A"]:
+        return socket.inet_ntoa(data[offset : offset + 4])
+    if record_type == RECORD_KINDS["SRV"]:
+        priority, weight, port = struct.unpack_from("!HHH", data, offset)
+        return "%d %d %d %s" % (priority, weight, port, read_name(data, offset + 6)[0])
+    return read_name(data, offset)[0]
 
 
-def read_name(data: bytes, place: int) -> tuple[str, int]:
-    """A name without its final dot, and the place behind it; pointers are followed, though not for ever."""
+def read_name(data: bytes, offset: int) -> tuple[str, int]:
+    """Decompress a name; return it without the trailing dot, and the offset after it."""
     labels: list[str] = []
-    behind = 0
+    next_offset = 0
     for _ in range(128):
-        length = data[place]
+        length = data[offset]
         if length >= 0xC0:
-            behind = behind or place + 2
-            place = struct.unpack_from("!H", data, place)[0] & 0x3FFF
+            next_offset = next_offset or offset + 2
+            offset = struct.unpack_from("!H", data, offset)[0] & 0x3FFF
         elif length:
-            labels.append(data[place + 1 : place + 1 + length].decode("ascii", "replace"))
-            place += 1 + length
+            labels.append(data[offset + 1 : offset + 1 + length].decode("ascii", "replace"))
+            offset += 1 + length
         else:
-            return ".".join(labels), behind or place + 1
-    raise IndexError("pointers go round in a circle")
+            return ".".join(labels), next_offset or offset + 1
+    raise IndexError("compression pointer loop")

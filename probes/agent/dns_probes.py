@@ -1,4 +1,4 @@
-"""Probes that are a DNS query for the addresses of a name."""
+"""Probe the reachability of DNS servers with A queries over UDP and TCP."""
 
 from __future__ import annotations
 
@@ -12,42 +12,42 @@ from probes.agent.protocols import Dialogue
 
 
 class DnsOverTcp(Dialogue):
-    """A query and an answer, each behind its length."""
+    """A length-prefixed query and response (RFC 1035, section 4.2.2)."""
 
     speaks_first = True
 
     def request(self, index: int, target: Any) -> bytes:
-        """The query."""
+        """Build the query."""
         query = dns_question(index & 0xFFFF, target[2], "A")
         return struct.pack("!H", len(query)) + query
 
-    def understand(self, index: int, target: Any, heard: bytes) -> tuple[str, dict[str, Any]] | None:
-        """The whole answer."""
-        if len(heard) < 2 or len(heard) < 2 + struct.unpack_from("!H", heard)[0]:
+    def understand(self, index: int, target: Any, received: bytes) -> tuple[str, dict[str, Any]] | None:
+        """Summarize the response once it is complete."""
+        if len(received) < 2 or len(received) < 2 + struct.unpack_from("!H", received)[0]:
             return None
-        answer = dns_answer(heard[2:], index & 0xFFFF)
-        return (INCONCLUSIVE, {"detail": "not a DNS answer"}) if answer is None else (OPEN, {"answer": answer})
+        summary = dns_answer(received[2:], index & 0xFFFF)
+        return (INCONCLUSIVE, {"detail": "not a DNS response"}) if summary is None else (OPEN, {"answer": summary})
 
 
 class DnsBatch(DatagramBatch):
-    """A DNS query over UDP. The query's id is the probe."""
+    """DNS queries over UDP, with the probe index as query ID."""
 
     def build(self, index: int, attempt: int) -> bytes:
-        """The query."""
+        """Build the query."""
         return dns_question(index & 0xFFFF, self.targets[index][2], "A")
 
     def understand(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
-        """The answer; a repeated query has the same id, so the last one sent is taken for it."""
+        """Summarize a response. Retransmissions share an ID, so it is attributed to the latest."""
         if len(data) < 12:
             return None
         index = struct.unpack_from("!H", data)[0]
-        answer = dns_answer(data, index)
-        if answer is None or index not in self.sent:
+        summary = dns_answer(data, index)
+        if summary is None or index not in self.sent:
             return None
-        return index, len(self.sent[index]) - 1, OPEN, {"answer": answer}
+        return index, len(self.sent[index]) - 1, OPEN, {"answer": summary}
 
     def whose(self, quoted: bytes, address: Any) -> int | None:
-        """By the id."""
+        """Match by query ID."""
         if len(quoted) >= 2:
             index = struct.unpack_from("!H", quoted)[0]
             if index < len(self.targets):
@@ -55,12 +55,12 @@ class DnsBatch(DatagramBatch):
         return self.waiting_for(address)
 
 
-def dns_answer(data: bytes, number: int) -> str | None:
-    """The response code and the addresses ("NOERROR 172.20.0.1"); None when it is no answer to that query."""
-    read = read_answer(data, number)
-    if read is None:
+def dns_answer(data: bytes, query_id: int) -> str | None:
+    """Return the RCODE and addresses ("NOERROR 172.20.0.1"), or None if the query ID does not match."""
+    response = read_answer(data, query_id)
+    if response is None:
         return None
-    words = [read["code"], *(value for _owner, kind, _ttl, value in read["answers"] if kind == "A")]
-    if read["malformed"]:
-        words.append("(cut short)")
-    return " ".join(words)
+    fields = [response["code"], *(value for _owner, kind, _ttl, value in response["answers"] if kind == "A")]
+    if response["malformed"]:
+        fields.append("(malformed)")
+    return " ".join(fields)

@@ -1,4 +1,4 @@
-"""Probes by ICMP echo."""
+"""Probe reachability with ICMP echo requests (RFC 792)."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from probes.agent.outcomes import ICMP_ECHO, ICMP_ECHO_REPLY, OPEN
 
 
 class IcmpBatch(DatagramBatch):
-    """ICMP echo, by the kernel's ping socket or, where that is not allowed, by a raw one."""
+    """ICMP echo probes."""
 
     raw = False
     identifier = 0
 
     def make_socket(self) -> socket.socket:
-        """A ping socket, else a raw one. Both need leave: ping_group_range, or CAP_NET_RAW."""
+        """Create a ping socket if `ping_group_range` allows it, otherwise a raw socket (CAP_NET_RAW)."""
         try:
             sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM, socket.IPPROTO_ICMP)
         except PermissionError:
@@ -29,13 +29,13 @@ class IcmpBatch(DatagramBatch):
         return sock
 
     def build(self, index: int, attempt: int) -> bytes:
-        """An echo request; the sequence number is the probe."""
+        """Build an echo request with the probe index as sequence number."""
         body = self.body(index, attempt)
         header = struct.pack("!BBHHH", ICMP_ECHO, 0, 0, self.identifier, index & 0xFFFF)
         return header[:2] + struct.pack("!H", checksum(header + body)) + header[4:] + body
 
     def understand(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
-        """An echo reply with our token."""
+        """Parse an echo reply that carries this batch's nonce."""
         if self.raw:
             data = data[(data[0] & 15) * 4 :]
         if len(data) < 8 + TOKEN.size or data[0] != ICMP_ECHO_REPLY:
@@ -50,16 +50,16 @@ class IcmpBatch(DatagramBatch):
         return index, attempt, OPEN, {"ttl": ttl}
 
     def whose(self, quoted: bytes, address: Any) -> int | None:
-        """By the sequence number, which even the shortest quote holds."""
+        """Match by sequence number, which is within the 8 bytes that every ICMP error quotes."""
         if len(quoted) < 8:
             return None
         identifier, index = struct.unpack_from("!HH", quoted, 4)
-        mine = (not self.raw or identifier == self.identifier) and index < len(self.targets)
-        return index if mine and self.targets[index][0] == address[0] else None
+        in_batch = (not self.raw or identifier == self.identifier) and index < len(self.targets)
+        return index if in_batch and self.targets[index][0] == address[0] else None
 
 
 def checksum(data: bytes) -> int:
-    """The internet checksum (RFC 1071)."""
+    """Compute the Internet checksum (RFC 1071)."""
     if len(data) % 2:
         data += b"\0"
     total: int = sum(struct.unpack("!%dH" % (len(data) // 2), data))

@@ -1,4 +1,4 @@
-"""Listeners that say who they are and whom they see, swallow bytes, or note marks."""
+"""Serve as the target of probes: TCP and UDP listeners that report the client's address, and a TCP sink."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from probes.agent.background import Standing, ask_standing, start
 from probes.agent.sockets import BUFFER
 
 BACKLOG = 4096
-ECHOED = 512  # no answer of a listener is larger than what it fits into
+ECHOED = 512  # bytes; keeps a UDP reply below any path MTU
 
 MARKED = b"mark "
-"""What the datagrams begin with that only tell that they have come: such a one is noted, and answered by nobody."""
+"""Prefix of a mark: a one-way datagram whose arrival is recorded without a reply."""
 
 MOST_MARKS = 1 << 14
 MARK_LENGTH = 48
@@ -30,17 +30,17 @@ class Listeners(Standing):
         self.seen: dict[str, dict[str, int]] = {"tcp": {}, "udp": {}, "sink": {}, "marked": {}}
         self.awaited: list[tuple[socket.socket, str, int]] = []
         self.ports: dict[str, list[int]] = {}
-        for kind, style, handler in (
+        for kind, socket_type, handler in (
             ("tcp", socket.SOCK_STREAM, self.on_tcp),
             ("udp", socket.SOCK_DGRAM, self.on_udp),
             ("sink", socket.SOCK_STREAM, self.on_sink),
         ):
-            self.ports[kind] = [self.listen(spec["address"], port, style, handler) for port in spec.get(kind, ())]
+            self.ports[kind] = [self.listen(spec["address"], port, socket_type, handler) for port in spec.get(kind, ())]
 
-    def listen(self, address: str, port: int, style: int, handler: Any) -> int:
-        """Bind and listen; the port that it became."""
-        sock = socket.socket(socket.AF_INET, style | socket.SOCK_NONBLOCK)
-        if style == socket.SOCK_STREAM:
+    def listen(self, address: str, port: int, socket_type: int, handler: Any) -> int:
+        """Listen on the port, or on a free one if it is in use; return the bound port."""
+        sock = socket.socket(socket.AF_INET, socket_type | socket.SOCK_NONBLOCK)
+        if socket_type == socket.SOCK_STREAM:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         else:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 21)
@@ -50,21 +50,21 @@ class Listeners(Standing):
             if error.errno != errno.EADDRINUSE:
                 raise
             sock.bind((address, 0))
-        if style == socket.SOCK_STREAM:
+        if socket_type == socket.SOCK_STREAM:
             sock.listen(BACKLOG)
         self.watch(sock, lambda mask: handler(sock))
         return int(sock.getsockname()[1])
 
     def count(self, kind: str, peer: str) -> None:
-        """Note that this peer knocked."""
+        """Count one connection or datagram."""
         self.seen[kind][peer] = self.seen[kind].get(peer, 0) + 1
 
     def greeting(self, peer: Any) -> bytes:
-        """Who we are and whom we see."""
+        """Return the line "<identity> <peer address> <peer port>"."""
         return b"%s %s %d\n" % (self.identity, peer[0].encode("ascii"), peer[1])
 
     def on_tcp(self, sock: socket.socket) -> None:
-        """Say the greeting and close, for all who wait. Closing first keeps TIME_WAIT off the probing side."""
+        """Greet and close pending connections. Closing first keeps TIME_WAIT off the client."""
         for _ in range(64):
             try:
                 connection, peer = sock.accept()
@@ -72,13 +72,13 @@ class Listeners(Standing):
                 return
             self.count("tcp", peer[0])
             try:
-                connection.send(self.greeting(peer), socket.MSG_MORE)  # one packet for this and the end
+                connection.send(self.greeting(peer), socket.MSG_MORE)  # coalesces the data with the FIN
             except OSError:
-                pass  # the peer is gone already
+                pass  # the peer has disconnected
             connection.close()
 
     def on_udp(self, sock: socket.socket) -> None:
-        """Echo the start of each datagram behind the greeting: a short answer needs no room on the way back."""
+        """Reply with the greeting and a truncated echo, so that the return path's MTU does not affect a probe."""
         for _ in range(64):
             try:
                 data, peer = sock.recvfrom(BUFFER)
@@ -91,7 +91,7 @@ class Listeners(Standing):
                 return
 
     def on_sink(self, sock: socket.socket) -> None:
-        """Say the greeting and swallow."""
+        """Accept and greet the client of a bulk transfer."""
         try:
             connection, peer = sock.accept()
             connection.send(self.greeting(peer))
@@ -103,7 +103,7 @@ class Listeners(Standing):
         self.watch(connection, lambda mask: self.swallow(connection, total))
 
     def swallow(self, connection: socket.socket, total: list[int]) -> None:
-        """Read what is there; at the end of it say how much it was."""
+        """Discard incoming data, and reply with the byte count at EOF."""
         try:
             for _ in range(16):
                 data = connection.recv(1 << 18)
@@ -119,30 +119,30 @@ class Listeners(Standing):
             self.forget(connection)
 
     def note_mark(self, mark: str) -> None:
-        """Note that a mark has come, and tell those who wait for it."""
+        """Record a mark and reply to the waiters that it satisfies."""
         if mark in self.seen["marked"] or len(self.seen["marked"]) < MOST_MARKS:
             self.count("marked", mark)
-        for waiting in [each for each in self.awaited if self.has_come(*each[1:])]:
-            self.awaited.remove(waiting)
-            super().answer(waiting[0], b"")
+        for waiter in [entry for entry in self.awaited if self.has_come(*entry[1:])]:
+            self.awaited.remove(waiter)
+            super().answer(waiter[0], b"")
 
-    def has_come(self, prefix: str, number: int) -> bool:
-        """Whether so many marks that begin like that are there."""
-        return sum(mark.startswith(prefix) for mark in self.seen["marked"]) >= number
+    def has_come(self, prefix: str, count: int) -> bool:
+        """Return whether at least that many distinct marks with the prefix have arrived."""
+        return sum(mark.startswith(prefix) for mark in self.seen["marked"]) >= count
 
-    def answer(self, connection: socket.socket, word: bytes) -> None:
-        """Answer when the marks have come that are asked for, or else at once."""
-        if not word.startswith(b"marked "):
-            super().answer(connection, word)
+    def answer(self, connection: socket.socket, command: bytes) -> None:
+        """Defer the reply to "marked PREFIX COUNT" until the marks arrive; handle other commands immediately."""
+        if not command.startswith(b"marked "):
+            super().answer(connection, command)
             return
-        prefix, number = word.decode("ascii").split()[1:]
-        if self.has_come(prefix, int(number)):
+        prefix, count = command.decode("ascii").split()[1:]
+        if self.has_come(prefix, int(count)):
             super().answer(connection, b"")
         else:
-            self.awaited.append((connection, prefix, int(number)))
+            self.awaited.append((connection, prefix, int(count)))
 
     def state(self) -> dict[str, Any]:
-        """Ports, and who knocked how often."""
+        """Return the bound `ports` and, in `seen`, the counts by listener kind and peer address or mark."""
         return {
             "ports": self.ports,
             "seen": self.seen,
@@ -151,26 +151,26 @@ class Listeners(Standing):
         }
 
 
-def listen(operation: dict[str, Any], _end: float) -> dict[str, Any]:
-    """Start listeners in a process that outlives the agent; those that already run are kept."""
+def listen(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+    """Start a daemon that listens as `identity` on `address` and the port lists `tcp`, `udp` and `sink`."""
     return start(Listeners, operation)
 
 
-def counters(operation: dict[str, Any], _end: float) -> dict[str, Any]:
-    """What the listeners saw so far."""
+def counters(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+    """Return the state of the daemon `name`."""
     return ask_standing(operation["name"], b"counters")
 
 
-def marked(operation: dict[str, Any], end: float) -> dict[str, Any]:
-    """What they saw, once as many marks as are waited for have come, or when patience is at its end."""
-    patience = max(0.001, min(operation["timeout"], end - time.monotonic()))
-    word = "marked %s %d" % (operation["prefix"], operation["count"])
+def marked(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+    """Return the state of the daemon `name` once `count` marks with `prefix` have arrived, or after `timeout`."""
+    timeout = max(0.001, min(operation["timeout"], deadline - time.monotonic()))
+    command = "marked %s %d" % (operation["prefix"], operation["count"])
     try:
-        return ask_standing(operation["name"], word.encode("ascii"), patience)
+        return ask_standing(operation["name"], command.encode("ascii"), timeout)
     except socket.timeout:
         return ask_standing(operation["name"], b"counters")
 
 
-def stop(operation: dict[str, Any], _end: float) -> dict[str, Any]:
-    """What they saw, and their end."""
+def stop(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+    """Stop the daemon `name` and return its final state."""
     return ask_standing(operation["name"], b"stop")

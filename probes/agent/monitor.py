@@ -1,4 +1,4 @@
-"""Reachability over time, told round by round while it is watched."""
+"""Monitor reachability and established connections over time, streaming each sample to the runner."""
 
 from __future__ import annotations
 
@@ -16,60 +16,64 @@ from probes.agent.sockets import CONTROL_TIMEOUT, connect
 from probes.agent.transfer import TCP_INFO_BYTES_ACKED, read_line, tcp_info
 
 ROUND_MARK = b"\x1eROUND "
-"""Before what was found in a round, while the next one is still to come."""
+"""Prefix of a streamed sample on stdout."""
 
 
-def watch(operation: dict[str, Any], end: float) -> dict[str, Any]:
-    """Connect to every target, round after round, and tell each round when it is over, until the runner says a line.
+def watch(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+    """Probe the TCP `targets` every `interval`, with `timeout`, until a line arrives on stdin.
 
-    A round tells its number, when it began and when it is told, by the clock here, whether each target answered, and
-    what DNS said to each name if it was asked this time.
+    Every `dns_every` rounds, starting with the first, also query `names`: [[server, port, name], ...]. Each round is
+    streamed as [number, start, end, [reachable, ...], [DNS response, ...]], with local monotonic times.
     """
     rounds = 0
-    while time.monotonic() < end:
-        began = time.monotonic()
+    while time.monotonic() < deadline:
+        started = time.monotonic()
         spec = {"timeout": operation["timeout"]}
-        asked = [] if rounds % operation["dns_every"] else operation["names"]
+        queries = [] if rounds % operation["dns_every"] else operation["names"]
         paths = make_batch(dict(spec, kind="tcp", targets=operation["targets"]))
-        names = make_batch(dict(spec, kind="dns-udp", targets=asked, tries=2))
-        Loop().run([paths, names] if asked else [paths], min(end, began + 2 * operation["timeout"]))
-        answered = [outcome == OPEN for outcome in paths.outcome]
-        answers = [answer or "" for answer in names.columns["answer"]]
+        names = make_batch(dict(spec, kind="dns-udp", targets=queries, tries=2))
+        Loop().run([paths, names] if queries else [paths], min(deadline, started + 2 * operation["timeout"]))
+        reachable = [outcome == OPEN for outcome in paths.outcome]
+        responses = [response or "" for response in names.columns["answer"]]
         rounds += 1
         sys.stdout.buffer.write(
-            ROUND_MARK + json.dumps([rounds, began, time.monotonic(), answered, answers]).encode() + b"\n"
+            ROUND_MARK + json.dumps([rounds, started, time.monotonic(), reachable, responses]).encode() + b"\n"
         )
         sys.stdout.buffer.flush()
-        if select.select([0], [], [], max(0.0, began + operation["interval"] - time.monotonic()))[0]:
+        if select.select([0], [], [], max(0.0, started + operation["interval"] - time.monotonic()))[0]:
             sys.stdin.buffer.readline()
             break
     return {"rounds": rounds}
 
 
-def hold(operation: dict[str, Any], end: float) -> dict[str, Any]:
-    """Keep a connection to a sink, and see for how long what is said over it is confirmed. Raises OSError."""
+def hold(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+    """Send a byte to the sink `target` every `interval`, for `seconds` or until a line arrives on stdin.
+
+    Returns the elapsed `seconds`, those until the `last` ACK, and the bytes `sent` or an `error_number`. Raises OSError
+    if the connection cannot be established.
+    """
     address, port, identity = operation["target"]
     with connect(address, port, CONTROL_TIMEOUT) as sock:
         outcome, columns = check_greeting(read_line(sock), identity)
         if outcome != OPEN:
             raise OSError(columns["detail"])
         started = time.monotonic()
-        stop = min(end, started + operation["seconds"])
+        stop = min(deadline, started + operation["seconds"])
         sock.setblocking(False)
-        confirmed, last, sent = 0, 0.0, 0
+        acked, last_ack, sent = 0, 0.0, 0
         while time.monotonic() < stop:
-            sys.stdout.buffer.write(ROUND_MARK + json.dumps([time.monotonic(), last, []]).encode() + b"\n")
+            sys.stdout.buffer.write(ROUND_MARK + json.dumps([time.monotonic(), last_ack, []]).encode() + b"\n")
             sys.stdout.buffer.flush()
             try:
                 sent += sock.send(b".")
             except BlockingIOError:
                 pass
             except OSError as error:
-                return {"seconds": time.monotonic() - started, "last": last, "error_number": error.errno}
+                return {"seconds": time.monotonic() - started, "last": last_ack, "error_number": error.errno}
             if select.select([0], [], [], operation["interval"])[0]:
                 sys.stdin.buffer.readline()
                 break
-            now = tcp_info(sock, "Q", TCP_INFO_BYTES_ACKED)
-            if now > confirmed:
-                confirmed, last = now, time.monotonic() - started
-        return {"seconds": time.monotonic() - started, "last": last, "sent": sent}
+            total_acked = tcp_info(sock, "Q", TCP_INFO_BYTES_ACKED)
+            if total_acked > acked:
+                acked, last_ack = total_acked, time.monotonic() - started
+        return {"seconds": time.monotonic() - started, "last": last_ack, "sent": sent}

@@ -1,4 +1,4 @@
-"""How large a packet may be: the search for the largest one that a path lets through whole."""
+"""Measure the path MTU (PMTU) with unfragmentable UDP and ICMP probes, and detect PMTU black holes."""
 
 from __future__ import annotations
 
@@ -18,33 +18,32 @@ from probes.agent.tcp import TcpBatch
 from probes.agent.udp import UdpBatch
 
 IP_HEADER, TRANSPORT_HEADER = 20, 8  # UDP and ICMP echo alike
-LARGEST_PACKET = 65535  # the loopback device takes one byte more
-AT_ONCE = 16  # sizes of a target that are tried at the same time
-QUICK = 0.3  # seconds; least time that a datagram is given once the round trip is known
+LARGEST_PACKET = 65535  # the loopback MTU is one byte larger
+AT_ONCE = 16  # per target
+QUICK = 0.3  # seconds; lower bound of the RTT-based timeout
 LOCAL, FRAGMENTATION, SILENCE = "local", "fragmentation-needed", "silence"
 
 
 class Sizes(DatagramBatch):
-    """Datagrams of given sizes that must not be fragmented. A target is [address, port, identity, size, discovery].
+    """Datagrams with DF set. A target is [address, port, identity, IP packet size, IP_MTU_DISCOVER mode].
 
-    `discovery` is how the kernel decides on the size: IP_PMTUDISC_PROBE, by the device alone, whatever was learnt of
-    the path before, or IP_PMTUDISC_DO, by route and path.
+    IP_PMTUDISC_PROBE enforces only the device MTU; IP_PMTUDISC_DO also enforces the route MTU and the cached PMTU.
     """
 
     refusal: dict[int, tuple[str, str | None, int | None]]
     local_mtu = 0
 
     def open(self, loop: Loop) -> None:
-        """Nothing has been refused yet."""
+        """Reset the recorded rejections and open the socket."""
         self.refusal = {}
         super().open(loop)
 
     def body(self, index: int, attempt: int) -> bytes:
-        """The token, and zeros up to the size."""
+        """Pad the token to the target size."""
         return super().body(index, attempt).ljust(self.targets[index][3] - IP_HEADER - TRANSPORT_HEADER, b"\0")
 
     def send(self, index: int) -> None:
-        """Send one datagram, or learn that the own kernel does not. Errors of earlier ones are told by the call too."""
+        """Send one datagram or record its local rejection. Retries, as sendto also reports earlier probes' errors."""
         attempt = len(self.sent[index])
         datagram = self.build(index, attempt)
         self.sock.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, self.targets[index][4])
@@ -56,7 +55,7 @@ class Sizes(DatagramBatch):
                 break
             except OSError as error:
                 if error.errno == errno.ENOBUFS:
-                    break  # dropped on the way out: as if lost
+                    break  # dropped on egress: treat as packet loss
                 self.local_mtu = 0
                 self.read_errors()
                 if self.local_mtu:
@@ -70,82 +69,82 @@ class Sizes(DatagramBatch):
         self.sent[index].append(now)
         self.due.append((now + self.interval, index))
 
-    def too_large(self, quoted: bytes, address: Any, notice: Notice) -> None:
-        """The own kernel says so while we send, others later."""
-        if not notice.offender:
-            self.local_mtu = notice.mtu
+    def too_large(self, quoted: bytes, address: Any, icmp_error: Notice) -> None:
+        """Record the MTU from a local EMSGSIZE or a router's ICMP error."""
+        if not icmp_error.offender:
+            self.local_mtu = icmp_error.mtu
             return
         index = self.whose(quoted, address)
         if index is not None:
-            self.refuse(index, FRAGMENTATION, notice.offender, notice.mtu or None)
+            self.refuse(index, FRAGMENTATION, icmp_error.offender, icmp_error.mtu or None)
 
-    def refuse(self, index: int, how: str, by: str | None, mtu: int | None) -> None:
-        """Somebody says that a datagram is too large."""
+    def refuse(self, index: int, reason: str, reporter: str | None, mtu: int | None) -> None:
+        """Record that a probe was rejected as too large."""
         if self.outcome[index] is None:
-            self.refusal[index] = (how, by, mtu)
+            self.refusal[index] = (reason, reporter, mtu)
             self.finish(index, REFUSED)
 
     def waiting_for(self, address: Any) -> int | None:
-        """Of the sizes in flight to that address, the largest is the likeliest that an error is about."""
-        waiting = [
+        """Attribute an ambiguous ICMP error to the largest pending probe for that address."""
+        pending = [
             index
             for index in self.sent
             if self.outcome[index] is None and tuple(self.targets[index][:2]) == tuple(address[:2])
         ]
-        return max(waiting, key=lambda index: int(self.targets[index][3]), default=None)
+        return max(pending, key=lambda index: int(self.targets[index][3]), default=None)
 
 
 class UdpSizes(Sizes, UdpBatch):
-    """To a listener that answers in few bytes: nothing is tried but the way there."""
+    """Probes of the forward path only: the listener's replies are small."""
 
 
 class IcmpSizes(Sizes, IcmpBatch):
-    """Echo, where no listener is heard. Its answers are as large, so the way back is tried too."""
+    """The fallback without a listener. Echo replies are full-sized, so the return path is measured too."""
 
 
 class SegmentBatch(TcpBatch):
-    """Connections to listeners; the answer is the largest segment that the kernel sends over them."""
+    """TCP probes that report the connection's MSS in the `answer` column."""
 
     def succeed(self, fd: int, outcome: str, columns: dict[str, Any]) -> None:
-        """Ask the kernel before the connection is closed."""
+        """Read TCP_MAXSEG before the socket is closed."""
         segment = self.live[fd][1].getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)
         super().succeed(fd, outcome, dict(columns, answer=segment))
 
 
 class Search:
-    """The search for the largest packet that gets to one target.
+    """The state of the PMTU search for one target.
 
-    It begins with the size that the own kernel goes by and one more, which it must refuse; most paths need no other.
-    Else sizes between the largest that was answered and the smallest that was not are tried, several at once: first
-    those that somebody has named. Silence counts as a refusal only when a smaller size is answered once more after it.
+    The first round probes the floor, the local MTU and one byte more, which settles most paths. Later rounds narrow the
+    interval, starting with any MTU that an ICMP error reported. A silent drop counts as the limit only if it repeats
+    while the next smaller size still passes.
     """
 
-    def __init__(self, target: list[Any], usable: int, floor: int) -> None:
+    def __init__(self, target: list[Any], local_mtu: int, floor: int) -> None:
         self.address, self.tcp_port, self.udp_port, self.identity = target
-        self.usable = usable
+        self.usable = local_mtu
         self.answered: int | None = None
-        self.refused = usable + 1
+        self.refused = local_mtu + 1
         self.how: tuple[str, str | None, int | None] | None = None
-        self.floor = min(floor, usable)
-        self.wanted = sorted({self.floor, usable, usable + 1})
+        self.floor = min(floor, local_mtu)
+        self.wanted = sorted({self.floor, local_mtu, local_mtu + 1})
         self.said: set[int] = set()
         self.confirmed = False
         self.detail = ""
 
     def read(self, outcomes: dict[int, tuple[str, Any, str]]) -> None:
-        """Learn from a round: for each size the outcome, who refused it, and the detail."""
+        """Narrow the interval from one round: size -> (outcome, rejection, detail)."""
         open_sizes = [size for size in self.wanted if outcomes[size][0] == OPEN]
         if not open_sizes and self.answered is None:
             self.wanted = []
-            self.detail = outcomes[self.floor][2] or "no packet of %d bytes is answered" % self.floor
+            self.detail = outcomes[self.floor][2] or "no reply to packets of %d bytes" % self.floor
             return
         if self.confirmed:
             self.wanted = []
             if self.answered not in open_sizes:
-                self.detail = "%d bytes were answered at first, and later not" % (self.answered or 0)
+                self.detail = "packets of %d bytes passed at first but failed on confirmation" % (self.answered or 0)
                 self.answered = None
             elif self.refused in open_sizes:
-                self.detail = "%d bytes were answered in the end: packets are lost on the way" % self.refused
+                self.detail = "packets of %d bytes passed only on confirmation: the path is lossy" % self.refused
                 self.answered, self.how = self.refused, None
             return
         self.answered = max([self.answered or 0, *open_sizes])
@@ -157,72 +156,76 @@ class Search:
         self.wanted = self.next_sizes()
 
     def next_sizes(self) -> list[int]:
-        """What to try next; nothing when the limit is known."""
+        """Return the sizes for the next round; none once the PMTU is known."""
         low, high = self.answered or 0, self.refused
         if high - low <= 1:
             if high <= low or self.how is None or self.how[0] != SILENCE:
                 return []
             self.confirmed = True
             return [low, high]
-        named = self.how[2] if self.how else None
-        if named is not None and named not in self.said and low <= named < high:
-            self.said.add(named)
-            return [size for size in (named, named + 1) if low < size < high]
+        reported = self.how[2] if self.how else None
+        if reported is not None and reported not in self.said and low <= reported < high:
+            self.said.add(reported)
+            return [size for size in (reported, reported + 1) if low < size < high]
         step = max(1, (high - low) // (AT_ONCE + 1))
         return list(range(low + step, high, step))
 
     def result(self) -> dict[str, Any]:
-        """The limit, and who says so."""
+        """Return the largest size that passed, the smallest that failed, and how and where it was rejected."""
         refused = self.answered is not None and self.answered < self.refused
-        how, by, mtu = self.how if refused and self.how else (None, None, None)
+        reason, reporter, mtu = self.how if refused and self.how else (None, None, None)
         return {
             "largest": self.answered,
             "refused": self.refused if refused else None,
-            "refusal": how,
-            "refused_by": by,
+            "refusal": reason,
+            "refused_by": reporter,
             "reported": mtu,
             "detail": self.detail,
         }
 
 
-def mtu(operation: dict[str, Any], end: float) -> dict[str, Any]:
-    """Find the largest packet for every target, all at once."""
+def mtu(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+    """Measure PMTU and MSS concurrently for `targets`: [[address, TCP port, UDP port, identity], ...].
+
+    Takes `floor` (the smallest size to probe), `timeout` and `tries`. Each of the returned `targets` has the keys of
+    `PmtuSearch.result` and `local_mtus`, `by` ("udp" or "icmp") and `segment` (the MSS). Sizes are in bytes.
+    """
     targets = operation["targets"]
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 0) as sock:
         sock.bind((0, 0))
-        sock.settimeout(max(0.001, end - time.monotonic()))
+        sock.settimeout(max(0.001, deadline - time.monotonic()))
         devices = {link["index"]: link["mtu"] for link in map(parse_link, dump(sock, RTM_GETLINK, bytes(16)))}
-        answers = [path_of(sock, target[0], devices) for target in targets]
+        results = [path_of(sock, target[0], devices) for target in targets]
     segments = SegmentBatch(
         {"kind": "tcp", "targets": [[t[0], t[1], t[3]] for t in targets], "timeout": operation["timeout"]}, Greeting()
     )
-    beside: list[Batch] = [segments]
-    for kind in (UdpSizes, IcmpSizes):
+    extra_batches: list[Batch] = [segments]
+    for batch_class in (UdpSizes, IcmpSizes):
         searches = {
-            number: Search(
-                targets[number],
-                min(LARGEST_PACKET, answer["route_mtu"] or answer["interface_mtu"]),
+            index: Search(
+                targets[index],
+                min(LARGEST_PACKET, result["route_mtu"] or result["interface_mtu"]),
                 operation["floor"],
             )
-            for number, answer in enumerate(answers)
-            if answer["interface_mtu"] and answer.get("largest") is None
+            for index, result in enumerate(results)
+            if result["interface_mtu"] and result.get("largest") is None
         }
-        search_all(kind, operation, list(searches.values()), beside, end)
-        beside = []
-        for number, search in searches.items():
-            before = answers[number].get("detail")
-            answers[number].update(search.result(), by="udp" if kind is UdpSizes else "icmp")
-            if before and answers[number]["detail"]:
-                answers[number]["detail"] = "UDP: %s; ICMP: %s" % (before, answers[number]["detail"])
-    for answer in answers:
-        answer.setdefault("largest", None)
-    for answer, segment in zip(answers, segments.columns["answer"]):  # noqa: B905 (3.8 has no strict)
-        answer["segment"] = segment if isinstance(segment, int) else None
-    return {"targets": answers}
+        search_all(batch_class, operation, list(searches.values()), extra_batches, deadline)
+        extra_batches = []
+        for index, search in searches.items():
+            udp_detail = results[index].get("detail")
+            results[index].update(search.result(), by="udp" if batch_class is UdpSizes else "icmp")
+            if udp_detail and results[index]["detail"]:
+                results[index]["detail"] = "UDP: %s; ICMP: %s" % (udp_detail, results[index]["detail"])
+    for result in results:
+        result.setdefault("largest", None)
+    for result, segment in zip(results, segments.columns["answer"]):  # noqa: B905 (3.8 has no strict)
+        result["segment"] = segment if isinstance(segment, int) else None
+    return {"targets": results}
 
 
 def path_of(sock: socket.socket, address: str, devices: dict[int, int]) -> dict[str, Any]:
-    """The MTU of the route to an address, None when it has none of its own, and that of its device."""
+    """Return the MTUs of the egress interface and of the route to an address; None where there is none."""
     try:
         route = parse_route(route_to(sock, address))
     except OSError as error:
@@ -231,20 +234,22 @@ def path_of(sock: socket.socket, address: str, devices: dict[int, int]) -> dict[
     return {
         "interface_mtu": min(mtus) if mtus else None,
         "route_mtu": route["mtu"],
-        "detail": "" if mtus else "the route leaves by no device: %s" % route["kind"],
+        "detail": "" if mtus else "the route has no egress interface: %s" % route["kind"],
     }
 
 
-def search_all(kind: Any, operation: dict[str, Any], searches: list[Search], beside: list[Batch], end: float) -> None:
-    """Try sizes of all targets, round after round. The first one tells how long the later ones have to wait."""
-    timeout, beyond = operation["timeout"], operation["tries"]
+def search_all(
+    batch_class: Any, operation: dict[str, Any], searches: list[Search], extra_batches: list[Batch], deadline: float
+) -> None:
+    """Run the searches to completion. The RTTs of each round set the timeout of the next."""
+    timeout, tries = operation["timeout"], operation["tries"]
     active = [search for search in searches if search.wanted]
-    while active and time.monotonic() < end:
+    while active and time.monotonic() < deadline:
         rows = [(search, size) for search in active for size in search.wanted]
-        port = "udp_port" if kind is UdpSizes else "tcp_port"
-        batch = kind(
+        port = "udp_port" if batch_class is UdpSizes else "tcp_port"
+        batch = batch_class(
             {
-                "kind": "udp" if kind is UdpSizes else "icmp",
+                "kind": "udp" if batch_class is UdpSizes else "icmp",
                 "targets": [
                     [
                         search.address,
@@ -256,11 +261,11 @@ def search_all(kind: Any, operation: dict[str, Any], searches: list[Search], bes
                     for search, size in rows
                 ],
                 "timeout": timeout,
-                "tries": beyond,
+                "tries": tries,
             }
         )
-        Loop().run([batch, *beside], end)
-        beside = []
+        Loop().run([batch, *extra_batches], deadline)
+        extra_batches = []
         outcomes: dict[int, dict[int, tuple[str, Any, str]]] = {}
         for index, (search, size) in enumerate(rows):
             outcome = batch.outcome[index]
@@ -268,6 +273,6 @@ def search_all(kind: Any, operation: dict[str, Any], searches: list[Search], bes
             outcomes.setdefault(id(search), {})[size] = (outcome, refusal, batch.columns["detail"][index] or "")
         for search in active:
             search.read(outcomes[id(search)])
-        trips = [trip / 1e6 for trip in batch.rtt if trip is not None]
-        timeout = min(operation["timeout"], max([QUICK, *(10 * trip for trip in trips)]))
+        rtts = [rtt / 1e6 for rtt in batch.rtt if rtt is not None]
+        timeout = min(operation["timeout"], max([QUICK, *(10 * rtt for rtt in rtts)]))
         active = [search for search in active if search.wanted]

@@ -1,4 +1,4 @@
-"""The kernel's tables: routes, links, addresses and neighbours, by netlink."""
+"""Read the kernel's FIB, links, addresses and neighbour tables over rtnetlink(7)."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ ROUTE_KINDS = {
 }
 
 
-def kernel(_operation: dict[str, Any], end: float) -> dict[str, Any]:
-    """Routes, links, addresses, neighbours and forwarding entries, IPv4."""
+def kernel(_operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+    """Dump the IPv4 routes of all tables, links, addresses, neighbours and bridge FDB entries."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 0) as sock:
         sock.bind((0, 0))
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
-        sock.settimeout(max(0.001, end - time.monotonic()))
+        sock.settimeout(max(0.001, deadline - time.monotonic()))
         route_header = struct.pack("=BBBBBBBBI", socket.AF_INET, 0, 0, 0, 0, 0, 0, 0, 0)
         return {
             "routes": [parse_route(body) for body in dump(sock, RTM_GETROUTE, route_header)],
@@ -54,94 +54,94 @@ def kernel(_operation: dict[str, Any], end: float) -> dict[str, Any]:
 
 
 def dump(sock: socket.socket, kind: int, header: bytes) -> list[bytes]:
-    """The bodies of all messages that answer a netlink dump request. Raises OSError when the kernel refuses it."""
+    """Return the message bodies of a netlink dump. Raises OSError if the kernel rejects the request."""
     sock.send(struct.pack("=IHHII", 16 + len(header), kind, NLM_F_REQUEST_DUMP, kind, 0) + header)
     bodies: list[bytes] = []
     while True:
         data = sock.recv(1 << 18)
-        place = 0
-        while place + 16 <= len(data):
-            length, answer, _flags, sequence, _pid = struct.unpack_from("=IHHII", data, place)
-            body = data[place + 16 : place + length]
-            place += (length + 3) & ~3
+        offset = 0
+        while offset + 16 <= len(data):
+            length, message_type, _flags, sequence, _pid = struct.unpack_from("=IHHII", data, offset)
+            body = data[offset + 16 : offset + length]
+            offset += (length + 3) & ~3
             if sequence != kind:
                 continue
-            if answer == NLMSG_DONE:
+            if message_type == NLMSG_DONE:
                 return bodies
-            if answer == NLMSG_ERROR:
-                number = -struct.unpack_from("=i", body)[0]
-                raise OSError(number, "netlink: %s" % os.strerror(number))
+            if message_type == NLMSG_ERROR:
+                code = -struct.unpack_from("=i", body)[0]
+                raise OSError(code, "netlink: %s" % os.strerror(code))
             bodies.append(body)
 
 
 def attributes(data: bytes) -> dict[int, bytes]:
-    """Netlink attributes by type."""
-    found: dict[int, bytes] = {}
-    place = 0
-    while place + 4 <= len(data):
-        length, kind = struct.unpack_from("=HH", data, place)
+    """Parse netlink attributes into payloads by type."""
+    attrs: dict[int, bytes] = {}
+    offset = 0
+    while offset + 4 <= len(data):
+        length, kind = struct.unpack_from("=HH", data, offset)
         if length < 4:
             break
-        found[kind & NLA_TYPE_MASK] = data[place + 4 : place + length]
-        place += (length + 3) & ~3
-    return found
+        attrs[kind & NLA_TYPE_MASK] = data[offset + 4 : offset + length]
+        offset += (length + 3) & ~3
+    return attrs
 
 
 def number_of(data: bytes | None) -> int | None:
-    """A 32-bit attribute."""
+    """Decode a 32-bit attribute."""
     return None if data is None else int(struct.unpack_from("=I", data)[0])
 
 
 def address_of(data: bytes | None) -> str | None:
-    """An IPv4 address attribute."""
+    """Decode an IPv4 address attribute."""
     return socket.inet_ntoa(data) if data is not None and len(data) == 4 else None
 
 
 def text_of(data: bytes | None) -> str | None:
-    """A zero-terminated name."""
+    """Decode a NUL-terminated attribute."""
     return None if data is None else data.rstrip(b"\0").decode("ascii", "replace")
 
 
 def parse_route(body: bytes) -> dict[str, Any]:
-    """Read struct rtmsg and its attributes. Gateways are [address, interface index, on-link]."""
+    """Parse struct rtmsg and its attributes. Next hops are [gateway, interface index, onlink]."""
     _family, length, _source, _tos, table, protocol, scope, kind, flags = struct.unpack_from("=BBBBBBBBI", body)
-    found = attributes(body[12:])
+    attrs = attributes(body[12:])
     hops = []
-    if 9 in found:  # RTA_MULTIPATH: struct rtnexthop after struct rtnexthop
-        place = 0
-        while place + 8 <= len(found[9]):
-            size, hop_flags, _weight, interface = struct.unpack_from("=HBBi", found[9], place)
-            gateway = address_of(attributes(found[9][place + 8 : place + size]).get(5))
+    if 9 in attrs:  # RTA_MULTIPATH: an array of struct rtnexthop
+        offset = 0
+        while offset + 8 <= len(attrs[9]):
+            size, hop_flags, _weight, interface = struct.unpack_from("=HBBi", attrs[9], offset)
+            gateway = address_of(attributes(attrs[9][offset + 8 : offset + size]).get(5))
             hops.append([gateway, interface, bool(hop_flags & RTNH_F_ONLINK)])
-            place += (size + 3) & ~3
-    elif 4 in found:  # RTA_OIF
-        hops.append([address_of(found.get(5)), number_of(found[4]), bool(flags & RTNH_F_ONLINK)])
+            offset += (size + 3) & ~3
+    elif 4 in attrs:  # RTA_OIF
+        hops.append([address_of(attrs.get(5)), number_of(attrs[4]), bool(flags & RTNH_F_ONLINK)])
     return {
-        "prefix": "%s/%d" % (address_of(found.get(1)) or "0.0.0.0", length),
-        "table": number_of(found.get(15)) or table,
+        "prefix": "%s/%d" % (address_of(attrs.get(1)) or "0.0.0.0", length),
+        "table": number_of(attrs.get(15)) or table,
         "kind": ROUTE_KINDS.get(kind, str(kind)),
         "protocol": protocol,
         "scope": scope,
         "hops": hops,
-        "metric": number_of(found.get(6)),
-        "source": address_of(found.get(7)),
-        "mtu": number_of(attributes(found.get(8, b"")).get(2)),  # RTA_METRICS, RTAX_MTU
+        "metric": number_of(attrs.get(6)),
+        "source": address_of(attrs.get(7)),
+        "mtu": number_of(attributes(attrs.get(8, b"")).get(2)),  # RTA_METRICS, RTAX_MTU
     }
 
 
 def parse_link(body: bytes) -> dict[str, Any]:
-    """Read struct ifinfomsg and its attributes; VXLAN's id, port and local address where there are any."""
+    """Parse struct ifinfomsg and its attributes, including those of a VXLAN device."""
     _family, _kind, index, flags, _change = struct.unpack_from("=BxHiII", body)
-    found = attributes(body[16:])
-    details = attributes(found.get(18, b""))  # IFLA_LINKINFO
+    attrs = attributes(body[16:])
+    details = attributes(attrs.get(18, b""))  # IFLA_LINKINFO
     kind = text_of(details.get(1)) or ""
     link = {
         "index": index,
-        "name": text_of(found.get(3)),
+        "name": text_of(attrs.get(3)),
         "kind": kind,
-        "mtu": number_of(found.get(4)),
+        "mtu": number_of(attrs.get(4)),
         "up": bool(flags & IFF_UP),
-        "mac": ":".join("%02x" % byte for byte in found.get(1, b"")),
+        "mac": ":".join("%02x" % byte for byte in attrs.get(1, b"")),
     }
     if kind == "vxlan":
         vxlan = attributes(details.get(2, b""))
@@ -153,22 +153,22 @@ def parse_link(body: bytes) -> dict[str, Any]:
 
 
 def parse_address(body: bytes) -> dict[str, Any]:
-    """Read struct ifaddrmsg: the interface and its own address (IFA_LOCAL, else IFA_ADDRESS)."""
+    """Parse struct ifaddrmsg. The address is IFA_LOCAL if present, otherwise IFA_ADDRESS."""
     _family, length, _flags, _scope, index = struct.unpack_from("=BBBBI", body)
-    found = attributes(body[8:])
-    return {"index": index, "address": address_of(found.get(2) or found.get(1)), "length": length}
+    attrs = attributes(body[8:])
+    return {"index": index, "address": address_of(attrs.get(2) or attrs.get(1)), "length": length}
 
 
 def parse_neighbour(body: bytes) -> dict[str, Any]:
-    """Read struct ndmsg: a neighbour's address and MAC, or a MAC and the tunnel destination behind it."""
+    """Parse struct ndmsg: an ARP entry, or an FDB entry whose address is the remote VTEP."""
     family, index, state, _flags, _kind = struct.unpack_from("=BxxxiHBB", body)
-    found = attributes(body[12:])
+    attrs = attributes(body[12:])
     return {
         "family": family,
         "index": index,
         "state": state,
-        "address": address_of(found.get(1)),
-        "mac": ":".join("%02x" % byte for byte in found.get(2, b"")),
+        "address": address_of(attrs.get(1)),
+        "mac": ":".join("%02x" % byte for byte in attrs.get(2, b"")),
     }
 
 
@@ -176,13 +176,13 @@ RTM_F_FIB_MATCH = 0x2000
 
 
 def route_to(sock: socket.socket, address: str) -> bytes:
-    """The body of the kernel's answer to which route leads there: the table's entry. Raises OSError."""
+    """Return the rtmsg of the FIB entry that matches an address. Raises OSError."""
     header = struct.pack("=BBBBBBBBI", socket.AF_INET, 32, 0, 0, 0, 0, 0, 0, RTM_F_FIB_MATCH)
     header += struct.pack("=HH", 8, 1) + socket.inet_aton(address)  # RTA_DST
     sock.send(struct.pack("=IHHII", 16 + len(header), RTM_GETROUTE, 1, RTM_GETROUTE, 0) + header)
     data = sock.recv(BUFFER)
-    length, answer, _flags, _sequence, _pid = struct.unpack_from("=IHHII", data)
-    if answer == NLMSG_ERROR:
-        number = -struct.unpack_from("=i", data, 16)[0]
-        raise OSError(number, os.strerror(number))
+    length, message_type, _flags, _sequence, _pid = struct.unpack_from("=IHHII", data)
+    if message_type == NLMSG_ERROR:
+        code = -struct.unpack_from("=i", data, 16)[0]
+        raise OSError(code, os.strerror(code))
     return data[16:length]

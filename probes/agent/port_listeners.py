@@ -1,4 +1,4 @@
-"""Doors: listeners on just the ports asked for, which tell who knocked at which."""
+"""Listen on specific TCP, UDP and SCTP ports and record which probes arrive, for network policy tests."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from probes.agent.sockets import BUFFER
 
 
 class Doors(Listeners):
-    """Listeners on just these ports and no others."""
+    """Listeners that report an unavailable port instead of substituting a free one."""
 
     def __init__(self, spec: dict[str, Any]) -> None:
         self.failed: dict[str, str] = {}
@@ -22,28 +22,28 @@ class Doors(Listeners):
         opened = (self.listen(spec["address"], port, socket.SOCK_STREAM, None, SCTP) for port in spec.get("sctp", ()))
         self.ports["sctp"] = list(opened)
 
-    def listen(self, address: str, port: int, style: int, _handler: Any, protocol: int = 0) -> int:
-        """Bind to that port and listen; 0 when it cannot be had."""
-        kind = "sctp" if protocol else "tcp" if style == socket.SOCK_STREAM else "udp"
+    def listen(self, address: str, port: int, socket_type: int, _handler: Any, protocol: int = 0) -> int:
+        """Listen on the port and return it; 0 on failure."""
+        kind = "sctp" if protocol else "tcp" if socket_type == socket.SOCK_STREAM else "udp"
         try:
-            sock = socket.socket(socket.AF_INET, style | socket.SOCK_NONBLOCK, protocol)
-            if style == socket.SOCK_STREAM:
+            sock = socket.socket(socket.AF_INET, socket_type | socket.SOCK_NONBLOCK, protocol)
+            if socket_type == socket.SOCK_STREAM:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             else:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 21)
             sock.bind((address, port))
-            if style == socket.SOCK_STREAM:
+            if socket_type == socket.SOCK_STREAM:
                 sock.listen(BACKLOG)
         except OSError as error:
             self.failed["%s %d" % (kind, port)] = str(error.strerror)
             return 0
         bound = int(sock.getsockname()[1])
-        knocked = self.on_datagrams if kind == "udp" else self.on_streams
-        self.watch(sock, lambda mask: knocked(sock, kind, bound))
+        on_readable = self.on_datagrams if kind == "udp" else self.on_streams
+        self.watch(sock, lambda mask: on_readable(sock, kind, bound))
         return bound
 
     def on_streams(self, sock: socket.socket, kind: str, port: int) -> None:
-        """Say the greeting and close, for all who wait."""
+        """Count pending connections by "PORT ADDRESS", then greet and close them."""
         for _ in range(64):
             try:
                 connection, peer = sock.accept()
@@ -53,40 +53,40 @@ class Doors(Listeners):
             try:
                 connection.send(self.greeting(peer))
             except OSError:
-                pass  # the peer is gone already
+                pass  # the peer has disconnected
             connection.close()
 
     def on_datagrams(self, sock: socket.socket, kind: str, _port: int) -> None:
-        """Note which probe it is, whoever it seems to come from, and echo its start behind the greeting."""
+        """Count datagrams by "MARK INDEX", which unlike the source address survives SNAT, and echo them."""
         for _ in range(64):
             try:
                 data, peer = sock.recvfrom(BUFFER)
                 if len(data) >= TOKEN.size:
-                    mark, number, _attempt = TOKEN.unpack_from(data)
-                    self.count(kind, "%s %d" % (mark.hex(), number))
+                    mark, index, _attempt = TOKEN.unpack_from(data)
+                    self.count(kind, "%s %d" % (mark.hex(), index))
                 sock.sendto(self.greeting(peer) + data[:ECHOED], peer)
             except BlockingIOError:
                 return
             except OSError:
                 continue
 
-    def answer(self, connection: socket.socket, word: bytes) -> None:
-        """Answer, and forget who knocked when that was asked for."""
-        super().answer(connection, word)
-        if word == b"take_counters":
+    def answer(self, connection: socket.socket, command: bytes) -> None:
+        """Reply, and reset the counters if the command is "take_counters"."""
+        super().answer(connection, command)
+        if command == b"take_counters":
             self.seen = {kind: {} for kind in self.seen}
 
     def state(self) -> dict[str, Any]:
-        """Ports, those that could not be had, and who knocked how often."""
+        """Add `failed`, the bind errors by "PROTOCOL PORT"."""
         ports = {kind: [port for port in opened if port] for kind, opened in self.ports.items()}
         return dict(super().state(), ports=ports, failed=self.failed)
 
 
-def doors(operation: dict[str, Any], _end: float) -> dict[str, Any]:
-    """Open them in a process that outlives the agent; those of that name that are open already are kept."""
+def doors(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+    """Start a daemon that listens as `identity` on `address` and exactly the port lists `tcp`, `udp` and `sctp`."""
     return start(Doors, operation)
 
 
-def account(operation: dict[str, Any], _end: float) -> dict[str, Any]:
-    """Who knocked since this was last asked."""
+def account(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+    """Return the state of the daemon `name` and reset its counters."""
     return ask_standing(operation["name"], b"take_counters")

@@ -1,4 +1,4 @@
-"""All ports of one address."""
+"""Run a TCP connect scan of one address."""
 
 from __future__ import annotations
 
@@ -14,53 +14,57 @@ from probes.agent.linux import RESET_ON_CLOSE
 SPARE_FILES = 64
 
 
-def sweep(operation: dict[str, Any], end: float) -> dict[str, Any]:
-    """Connect to every port and see which of them answer. Sockets are bare, since 65,535 of them cost time."""
+def sweep(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+    """Scan `ports`, [[first, last], ...], of `address`, `window` at a time, each with `timeout`.
+
+    Returns the ports `reached` (accepted or refused) and `undecided` (local error or deadline). `TcpBatch` is too slow
+    for 65,535 ports.
+    """
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     window = max(1, min(operation["window"], limit - SPARE_FILES))
     ports = (port for first, last in operation["ports"] for port in range(first, last + 1))
     address, timeout = operation["address"], operation["timeout"]
     poll = select.epoll()
-    live: dict[int, tuple[Any, int, float]] = {}
+    in_flight: dict[int, tuple[Any, int, float]] = {}
     reached: list[int] = []
     undecided: list[int] = []
     started = time.monotonic()
     more = True
     try:
-        while (more or live) and time.monotonic() < end:
-            # Packets of a burst must not outrun the queues that they go through: launch some, then look who answered.
-            for _ in range(min(512, window - len(live))):
+        while (more or in_flight) and time.monotonic() < deadline:
+            # Limit the burst, so that it does not overflow queues on the path.
+            for _ in range(min(512, window - len(in_flight))):
                 port = next(ports, 0)
                 if not port:
                     more = False
                     break
                 sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-                number = sock.connect_ex((address, port))
-                if number == errno.EINPROGRESS:
-                    live[sock.fileno()] = sock, port, time.monotonic()
+                code = sock.connect_ex((address, port))
+                if code == errno.EINPROGRESS:
+                    in_flight[sock.fileno()] = sock, port, time.monotonic()
                     poll.register(sock.fileno(), select.EPOLLOUT)
                     continue
-                (reached if number in (0, errno.ECONNREFUSED) else undecided).append(port)
+                (reached if code in (0, errno.ECONNREFUSED) else undecided).append(port)
                 sock.close()
-            full = not more or len(live) >= window
+            full = not more or len(in_flight) >= window
             for fd, _mask in poll.poll(0.02 if full else 0, 4096):
-                sock, port, _launched = live.pop(fd)
-                number = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-                if number in (0, errno.ECONNREFUSED, errno.ECONNRESET):
+                sock, port, _launched = in_flight.pop(fd)
+                code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+                if code in (0, errno.ECONNREFUSED, errno.ECONNRESET):
                     reached.append(port)
                     sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_ON_CLOSE)
                 sock.close()
-            late = time.monotonic() - timeout
-            while live:
-                fd, (sock, _port, launched) = next(iter(live.items()))
-                if launched > late:
+            cutoff = time.monotonic() - timeout
+            while in_flight:
+                fd, (sock, _port, launched) = next(iter(in_flight.items()))
+                if launched > cutoff:
                     break
-                del live[fd]
+                del in_flight[fd]
                 sock.close()
-        undecided += [port for _sock, port, _launched in live.values()]
+        undecided += [port for _sock, port, _launched in in_flight.values()]
         undecided += ports
     finally:
-        for sock, _port, _launched in live.values():
+        for sock, _port, _launched in in_flight.values():
             sock.close()
         poll.close()
     return {"reached": sorted(reached), "undecided": sorted(undecided), "seconds": time.monotonic() - started}

@@ -1,4 +1,4 @@
-"""The operation that probes: batches of every kind at once."""
+"""Run batches of ICMP, TCP, UDP, SCTP and DNS probes concurrently: the agent's "probe" operation."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from probes.agent.udp import UdpBatch, UdpFragments
 
 
 def make_batch(spec: dict[str, Any]) -> Batch:
-    """The batch that can do what the spec asks for."""
+    """Create the batch for the spec's `kind`."""
     kind = spec["kind"]
     if kind == "tcp":
         return TcpBatch(spec, Greeting())
@@ -30,9 +30,19 @@ def make_batch(spec: dict[str, Any]) -> Batch:
     return {"icmp": IcmpBatch, "udp": UdpBatch, "udp-fragments": UdpFragments, "dns-udp": DnsBatch}[kind](spec)
 
 
-def probe(operation: dict[str, Any], end: float) -> dict[str, Any]:
-    """All batches of the operation, at once."""
+def probe(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+    """Run all `batches` and return the `Batch.result` of each. A batch has these keys, the first two required.
+
+    - `kind`: see `make_batch`.
+    - `targets`: [[address, port, expected listener identity or DNS name], ...].
+    - `window`: the maximum of probes in flight. `timeout`: per probe. `source`: the address to bind.
+    - `max_failures`: after that many, the remaining probes are inconclusive.
+    - Datagrams only: `tries`, spread over the timeout; the IP `ttl`; `mark`, 8 bytes in hex that replace the nonce.
+
+    Columns: `outcome`, `detail`, `sends`, `answer`, `ttl` (of an echo reply), `offender` (sender of an ICMP error) and
+    `peer` (the source address at the listener, which reveals SNAT).
+    """
     batches = [make_batch(spec) for spec in operation["batches"]]
     started = time.monotonic()
-    Loop().run(batches, end)
+    Loop().run(batches, deadline)
     return {"batches": [batch.result() for batch in batches], "seconds": time.monotonic() - started}

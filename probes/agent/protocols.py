@@ -1,4 +1,4 @@
-"""What is said over a connection, and what is made of the answer."""
+"""Define the application-level exchanges of TCP and SCTP probes."""
 
 from __future__ import annotations
 
@@ -8,59 +8,58 @@ from probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN
 
 
 class Dialogue:
-    """What is said over a connection. Whether we begin, and whether we reset it when all is said."""
+    """An exchange on an established connection. With `resets`, a successful one is closed with RST."""
 
     speaks_first = False
     resets = False
 
     def request(self, index: int, target: Any) -> bytes:
-        """What to say first, for those that speak first; nothing when being connected is all that was to be known."""
+        """Return the bytes to send if `sends_first`; b"" ends the probe as soon as it connects."""
         raise NotImplementedError
 
-    def understand(self, index: int, target: Any, heard: bytes) -> tuple[str, dict[str, Any]] | None:
-        """The outcome and its columns, or None as long as more must be heard."""
+    def understand(self, index: int, target: Any, received: bytes) -> tuple[str, dict[str, Any]] | None:
+        """Return (outcome, columns), or None while the reply is incomplete."""
         raise NotImplementedError
 
 
 class Greeting(Dialogue):
-    """Our own listener says who it is and whom it sees, and has closed its side then.
+    """Read the identity and peer address that an agent's listener sends before it closes.
 
-    A reset ends our side: a packet less than FIN and ACK, a tenth of what a probe costs, and no connection tracker on
-    the way remembers the connection for minutes.
+    Closing with RST saves a packet (a tenth of a probe's cost) and leaves no long-lived conntrack entries.
     """
 
     resets = True
 
-    def understand(self, index: int, target: Any, heard: bytes) -> tuple[str, dict[str, Any]] | None:
-        """One line, from the right one."""
-        return check_greeting(heard, target[2]) if heard.endswith(b"\n") else None
+    def understand(self, index: int, target: Any, received: bytes) -> tuple[str, dict[str, Any]] | None:
+        """Verify the greeting once the line is complete."""
+        return check_greeting(received, target[2]) if received.endswith(b"\n") else None
 
 
 class Line(Dialogue):
-    """A host outside says one line: the address it sees."""
+    """Read one line from an external echo host: the source address that it sees."""
 
-    def understand(self, index: int, target: Any, heard: bytes) -> tuple[str, dict[str, Any]] | None:
-        """Any line will do."""
-        if b"\n" not in heard:
+    def understand(self, index: int, target: Any, received: bytes) -> tuple[str, dict[str, Any]] | None:
+        """Accept any complete line."""
+        if b"\n" not in received:
             return None
-        return OPEN, {"answer": heard.split(b"\n")[0].decode("ascii", "replace").strip()}
+        return OPEN, {"answer": received.split(b"\n")[0].decode("ascii", "replace").strip()}
 
 
 class Knock(Dialogue):
-    """Somebody else's listener: being connected is all that is wanted of it."""
+    """Complete the TCP handshake only, for servers other than the agent's listeners."""
 
     speaks_first = True
 
     def request(self, index: int, target: Any) -> bytes:
-        """Nothing."""
+        """Send nothing."""
         return b""
 
 
 def check_greeting(line: bytes, expected: str) -> tuple[str, dict[str, Any]]:
-    """Open when the right listener answered. Another one's answer means that ours never got the probe."""
-    words = line.decode("ascii", "replace").split()
-    if len(words) != 3:
-        return INCONCLUSIVE, {"detail": "connected to something that is no listener of ours"}
-    if words[0] != expected:
-        return DROPPED, {"answer": words[0], "detail": "%s answered instead" % words[0]}
-    return OPEN, {"peer": words[1]}
+    """Return (outcome, columns). A reply from another listener counts as a drop: the target never got the probe."""
+    fields = line.decode("ascii", "replace").split()
+    if len(fields) != 3:
+        return INCONCLUSIVE, {"detail": "connected, but not to a probe listener"}
+    if fields[0] != expected:
+        return DROPPED, {"answer": fields[0], "detail": "%s answered instead" % fields[0]}
+    return OPEN, {"peer": fields[1]}

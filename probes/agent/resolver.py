@@ -1,4 +1,4 @@
-"""Names: any question to any server, and what the own resolver makes of them."""
+"""Query DNS servers directly, or resolve names through the pod's libc resolver."""
 
 from __future__ import annotations
 
@@ -17,102 +17,108 @@ RESOLV_CONF = "/etc/resolv.conf"
 
 
 class UdpQuestions(DnsBatch):
-    """Questions of any kind over UDP."""
+    """Queries of any record type over UDP."""
 
     def build(self, index: int, attempt: int) -> bytes:
-        """The question."""
+        """Build the query."""
         return dns_question(index & 0xFFFF, self.targets[index][2], self.targets[index][3])
 
     def understand(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
-        """The whole answer, with the time since it was first asked for."""
+        """Parse a response and add the latency since the first transmission."""
         index = struct.unpack_from("!H", data)[0] if len(data) >= 12 else None
         if index not in self.sent:
             return None
-        answer = read_answer(data, index)
-        if answer is None:
+        response = read_answer(data, index)
+        if response is None:
             return None
-        answer["seconds"] = time.monotonic() - self.sent[index][0]
-        return index, len(self.sent[index]) - 1, OPEN, {"answer": answer}
+        response["seconds"] = time.monotonic() - self.sent[index][0]
+        return index, len(self.sent[index]) - 1, OPEN, {"answer": response}
 
 
 class DnsConversation(DnsOverTcp):
-    """A question of any kind and its answer over TCP."""
+    """A query of any record type over TCP."""
 
     def request(self, index: int, target: Any) -> bytes:
-        """The question."""
-        question = dns_question(index & 0xFFFF, target[2], target[3])
-        return struct.pack("!H", len(question)) + question
+        """Build the query."""
+        query = dns_question(index & 0xFFFF, target[2], target[3])
+        return struct.pack("!H", len(query)) + query
 
-    def understand(self, index: int, target: Any, heard: bytes) -> tuple[str, dict[str, Any]] | None:
-        """The whole answer."""
-        if len(heard) < 2 or len(heard) < 2 + struct.unpack_from("!H", heard)[0]:
+    def understand(self, index: int, target: Any, received: bytes) -> tuple[str, dict[str, Any]] | None:
+        """Parse the response once it is complete."""
+        if len(received) < 2 or len(received) < 2 + struct.unpack_from("!H", received)[0]:
             return None
-        answer = read_answer(heard[2:], index & 0xFFFF)
-        return (INCONCLUSIVE, {"detail": "not a DNS answer"}) if answer is None else (OPEN, {"answer": answer})
+        response = read_answer(received[2:], index & 0xFFFF)
+        return (INCONCLUSIVE, {"detail": "not a DNS response"}) if response is None else (OPEN, {"answer": response})
 
 
 class TcpQuestions(TcpBatch):
-    """Questions over TCP, timed from the first packet of the connection to the last byte of the answer."""
+    """Queries over TCP, timed from the SYN to the last byte of the response."""
 
     def succeed(self, fd: int, outcome: str, columns: dict[str, Any]) -> None:
-        """Add the time."""
+        """Add the latency to the response."""
         if "answer" in columns:
             columns["answer"]["seconds"] = time.monotonic() - self.live[fd][2]
         super().succeed(fd, outcome, columns)
 
     def expire(self, fd: int) -> None:
-        """Whether or not the connection was opened: nobody answered."""
+        """Count a timeout as a drop, even on an established connection."""
         self.end(fd, DROPPED, detail="no answer within %g s" % self.timeout)
 
 
-def dns(operation: dict[str, Any], end: float) -> dict[str, Any]:
-    """All questions at once; the answers in their order."""
-    questions = operation["queries"]
+def dns(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+    """Send `queries`, [[address, port, name, type, "udp" or "tcp"], ...], with a batch's `timeout`, `tries`, `source`.
+
+    Returns `answers` in the same order: `outcome`, `detail`, `sends`, `seconds` and the keys of `parse_dns_response`.
+    """
+    queries = operation["queries"]
     batches: dict[str, Batch] = {}
-    places: list[tuple[str, int]] = []
+    positions: list[tuple[str, int]] = []
     for protocol in ("udp", "tcp"):
-        spec = dict(operation, kind=protocol, targets=[each for each in questions if each[4] == protocol])
+        spec = dict(operation, kind=protocol, targets=[row for row in queries if row[4] == protocol])
         batches[protocol] = UdpQuestions(spec) if protocol == "udp" else TcpQuestions(spec, DnsConversation())
-    numbers = {"udp": 0, "tcp": 0}
-    for question in questions:
-        places.append((question[4], numbers[question[4]]))
-        numbers[question[4]] += 1
-    Loop().run([batch for batch in batches.values() if batch.targets], end)
-    answers = []
-    for protocol, number in places:
+    counts = {"udp": 0, "tcp": 0}
+    for query in queries:
+        positions.append((query[4], counts[query[4]]))
+        counts[query[4]] += 1
+    Loop().run([batch for batch in batches.values() if batch.targets], deadline)
+    responses = []
+    for protocol, index in positions:
         batch = batches[protocol]
-        answer = batch.columns["answer"][number] or {"seconds": batch.timeout}
-        outcome, detail = batch.outcome[number] or INCONCLUSIVE, batch.columns["detail"][number] or ""
-        answers.append(dict(answer, outcome=outcome, detail=detail, sends=batch.columns["sends"][number] or 1))
-    return {"answers": answers}
+        response = batch.columns["answer"][index] or {"seconds": batch.timeout}
+        outcome, detail = batch.outcome[index] or INCONCLUSIVE, batch.columns["detail"][index] or ""
+        responses.append(dict(response, outcome=outcome, detail=detail, sends=batch.columns["sends"][index] or 1))
+    return {"answers": responses}
 
 
-def resolve(operation: dict[str, Any], end: float) -> dict[str, Any]:
-    """What the C library says to names. It cannot be broken off, so that what is late is left behind."""
-    import threading  # few plans need it, and the agent starts in milliseconds
+def resolve(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+    """Resolve `names` concurrently; return the result for each, and resolv.conf as `configuration`.
+
+    getaddrinfo cannot be cancelled, so lookups that exceed `timeout` are abandoned.
+    """
+    import threading  # slow to import and rarely needed
 
     names = operation["names"]
-    found: dict[str, dict[str, Any]] = {}
-    until = min(end, time.monotonic() + operation.get("timeout", 10.0))
+    results: dict[str, dict[str, Any]] = {}
+    until = min(deadline, time.monotonic() + operation.get("timeout", 10.0))
 
     def look_up(name: str) -> None:
         started = time.monotonic()
         try:
             rows = socket.getaddrinfo(name, None, socket.AF_INET, socket.SOCK_STREAM)
-            answer: dict[str, Any] = {"addresses": [row[4][0] for row in rows], "error": ""}
+            response: dict[str, Any] = {"addresses": [row[4][0] for row in rows], "error": ""}
         except OSError as error:
-            answer = {"addresses": [], "error": error.strerror or str(error)}
-        found[name] = dict(answer, seconds=time.monotonic() - started)
+            response = {"addresses": [], "error": error.strerror or str(error)}
+        results[name] = dict(response, seconds=time.monotonic() - started)
 
     threads = [threading.Thread(target=look_up, args=(name,), daemon=True) for name in dict.fromkeys(names)]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join(max(0.0, until - time.monotonic()))
-    late = {"addresses": [], "error": "no answer in time", "seconds": operation.get("timeout", 10.0)}
+    timed_out = {"addresses": [], "error": "no answer in time", "seconds": operation.get("timeout", 10.0)}
     try:
         with open(RESOLV_CONF, encoding="utf-8", errors="replace") as file:
             configuration = file.read()
     except OSError:
         configuration = ""
-    return {"names": [found.get(name, late) for name in names], "configuration": configuration}
+    return {"names": [results.get(name, timed_out) for name in names], "configuration": configuration}

@@ -1,4 +1,4 @@
-"""The run: a plan is read, its operations are done in order, the result is written."""
+"""The agent's entry point: read a request, run its operations and write the result."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from probes.agent.tls import tls
 from probes.agent.transfer import transfer
 
 MARK = b"\x1eRESULT "
-HARD_STOP = 2.0  # seconds after the plan's deadline at which the kernel ends the agent
+HARD_STOP = 2.0  # seconds of grace before SIGALRM terminates the agent
 
 OPERATIONS = {
     "listen": listen,
@@ -55,25 +55,27 @@ OPERATIONS = {
 
 
 def control_probe(control: Any) -> str:
-    """Knock at the own listener: "" when it answers, else why the agent must not be believed."""
+    """Probe the pod's own listener as a positive control; return the failure, or ""."""
     if control is None:
         return ""
     batch = make_batch({"kind": "tcp", "targets": [control], "timeout": CONTROL_TIMEOUT})
     Loop().run([batch], time.monotonic() + CONTROL_TIMEOUT + 0.5)
     outcome = batch.outcome[0]
-    return "" if outcome == OPEN else "own listener: %s, %s" % (outcome, batch.columns["detail"][0])
+    return (
+        "" if outcome == OPEN else "control probe to the local listener: %s, %s" % (outcome, batch.columns["detail"][0])
+    )
 
 
 def run(plan: dict[str, Any]) -> dict[str, Any]:
-    """Do a plan."""
-    end = time.monotonic() + plan["deadline"]
+    """Run the operations between two control probes."""
+    deadline = time.monotonic() + plan["deadline"]
     _soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     before = control_probe(plan.get("control"))
     results = []
     for operation in plan["operations"]:
         try:
-            results.append(OPERATIONS[operation["op"]](operation, end))
+            results.append(OPERATIONS[operation["op"]](operation, deadline))
         except OSError as error:
             results.append({"error": "%s: %s" % (operation["op"], error)})
     after = control_probe(plan.get("control"))
@@ -81,13 +83,13 @@ def run(plan: dict[str, Any]) -> dict[str, Any]:
 
 
 def main(source: BinaryIO, sink: BinaryIO) -> None:
-    """Read a plan, do it, write the result."""
+    """Handle one length-prefixed request."""
     size = source.readline()
-    while size and not size.strip().isdigit():  # said to the agent before, which had come to its end by then
+    while size and not size.strip().isdigit():  # skip input that the previous request left unread
         size = source.readline()
-    plan = json.loads(source.read(int(size)))
-    # Whatever happens to the one who asked, the agent does not stay.
-    signal.setitimer(signal.ITIMER_REAL, plan["deadline"] + 2 * CONTROL_TIMEOUT + HARD_STOP)
-    result = json.dumps(run(plan), separators=(",", ":")).encode()
+    request = json.loads(source.read(int(size)))
+    # Guarantees termination even if the runner is lost.
+    signal.setitimer(signal.ITIMER_REAL, request["deadline"] + 2 * CONTROL_TIMEOUT + HARD_STOP)
+    result = json.dumps(run(request), separators=(",", ":")).encode()
     sink.write(MARK + b"%d " % len(result) + result + b"\n")
     sink.flush()

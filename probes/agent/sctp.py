@@ -1,4 +1,4 @@
-"""Probes that are associations of SCTP."""
+"""Probe reachability with SCTP associations."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from probes.agent.tcp import TcpBatch
 
 
 class SctpBatch(TcpBatch):
-    """Associations of SCTP that behave like connections."""
+    """Probes over one-to-one SCTP sockets (RFC 6458), which behave like TCP sockets."""
 
     protocol = SCTP
 
     def succeed(self, fd: int, outcome: str, columns: dict[str, Any]) -> None:
-        """Note the outcome; only of TCP the kernel tells how long connecting took."""
+        """Record the outcome with the elapsed time as RTT, since TCP_INFO is unavailable."""
         self.end(fd, outcome, rtt=time.monotonic() - self.live[fd][2], sends=1, **columns)

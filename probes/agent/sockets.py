@@ -9,7 +9,7 @@ BUFFER = 1 << 16
 
 
 def connect(address: str, port: int, timeout: float) -> socket.socket:
-    """A TCP connection whose timeout stays. Raises OSError."""
+    """Open a TCP connection; the timeout also applies to later I/O. Raises OSError."""
     sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
     try:
         sock.settimeout(timeout)

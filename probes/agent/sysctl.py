@@ -1,4 +1,4 @@
-"""Settings of the kernel, and other small files."""
+"""Read sysctl values from /proc/sys, and other small files."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from typing import Any
 SMALL_FILE = 1 << 16
 
 
-def read(operation: dict[str, Any], _end: float) -> dict[str, Any]:
-    """What is in small files, null for those that cannot be read."""
+def read(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+    """Return the `contents` of `files`, up to 64 KiB each; None for an unreadable file."""
     contents: list[str | None] = []
     for path in operation["files"]:
         try:

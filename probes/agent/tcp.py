@@ -1,4 +1,4 @@
-"""Probes that are connections."""
+"""Probe reachability and latency with concurrent non-blocking TCP connections."""
 
 from __future__ import annotations
 
@@ -14,29 +14,29 @@ from probes.agent.linux import IP_RECVERR, RESET_ON_CLOSE
 from probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN, outcome_of_errno, outcome_of_notice, read_notice
 from probes.agent.protocols import Dialogue
 
-DIALOGUE = 1 << 11  # most is said in fewer bytes, and the buffer is made anew for each probe
-TCP_HANDSHAKE = struct.Struct("68xI28xI")  # the start of struct tcp_info: round trip in µs, retransmissions
+DIALOGUE = 1 << 11  # small, because each recv allocates a buffer of this size
+TCP_HANDSHAKE = struct.Struct("68xI28xI")  # struct tcp_info: tcpi_rtt (µs), tcpi_total_retrans
 
 
 class TcpBatch(Batch):
-    """Connections, one socket each. What is said over them is the dialogue's business."""
+    """Probes with one connection each. Only the kernel retransmits, so `tries` has no effect."""
 
-    protocol = 0  # the usual one of streams
+    protocol = 0  # the default for SOCK_STREAM
 
-    def __init__(self, spec: dict[str, Any], dialogue: Dialogue) -> None:
+    def __init__(self, spec: dict[str, Any], exchange: Dialogue) -> None:
         super().__init__(spec)
-        self.dialogue = dialogue
+        self.dialogue = exchange
         self.loop: Loop
         # By file descriptor, oldest first: all have the same timeout, so the first is the first to expire.
         self.live: dict[int, tuple[int, socket.socket, float]] = {}
         self.heard: dict[int, bytes] = {}
 
     def open(self, loop: Loop) -> None:
-        """Sockets are made one by one, when there is room for them."""
+        """Keep the loop; sockets are created as the window allows."""
         self.loop = loop
 
     def pump(self, now: float) -> float:
-        """Expire the oldest, then fill the window."""
+        """Expire timed-out connections, then fill the window."""
         while self.live:
             fd, (_index, _sock, started) = next(iter(self.live.items()))
             if started + self.timeout > now:
@@ -51,7 +51,7 @@ class TcpBatch(Batch):
         return next(iter(self.live.values()))[2] + self.timeout
 
     def launch(self, index: int) -> bool:
-        """Start one connection; False when there are no file descriptors left and waiting will free some."""
+        """Start a connection. Return False if it must wait for a free file descriptor."""
         target = self.targets[index]
         try:
             sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK, self.protocol)
@@ -68,9 +68,9 @@ class TcpBatch(Batch):
                 sock.close()
                 self.finish(index, INCONCLUSIVE, detail="source %s: %s" % (self.source, error.strerror))
                 return True
-        number = sock.connect_ex((target[0], target[1]))
-        if number not in (0, errno.EINPROGRESS):
-            outcome, detail = outcome_of_errno(number)
+        code = sock.connect_ex((target[0], target[1]))
+        if code not in (0, errno.EINPROGRESS):
+            outcome, detail = outcome_of_errno(code)
             self.finish(index, outcome, detail="connect: %s" % detail)
             sock.close()
             return True
@@ -80,15 +80,15 @@ class TcpBatch(Batch):
         return True
 
     def on_event(self, fd: int, mask: int) -> None:
-        """The connection failed, opened, or said something."""
+        """Handle a socket error, a completed handshake or incoming data."""
         index, sock, _started = self.live[fd]
         if mask & select.EPOLLERR:
-            number = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+            code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
             entry = read_notice(sock)
-            notice = entry[2] if entry else None
-            if number or notice:
+            icmp_error = entry[2] if entry else None
+            if code or icmp_error:
                 outcome, detail = (
-                    outcome_of_notice(notice, self.targets[index][0]) if notice else outcome_of_errno(number)
+                    outcome_of_notice(icmp_error, self.targets[index][0]) if icmp_error else outcome_of_errno(code)
                 )
                 self.end(fd, outcome, detail=detail)
             return
@@ -109,45 +109,47 @@ class TcpBatch(Batch):
             outcome, detail = outcome_of_errno(error.errno or 0)
             self.end(fd, outcome, detail="after the connection was open: %s" % detail)
             return
-        heard = self.heard.pop(fd, b"") + data
-        answer = self.dialogue.understand(index, self.targets[index], heard)
-        if answer is not None:
-            self.succeed(fd, *answer)
+        received = self.heard.pop(fd, b"") + data
+        reply = self.dialogue.understand(index, self.targets[index], received)
+        if reply is not None:
+            self.succeed(fd, *reply)
         elif data:
-            self.heard[fd] = heard
+            self.heard[fd] = received
         else:
-            self.end(fd, INCONCLUSIVE, detail="connected, but closed after %d bytes" % len(heard))
+            self.end(fd, INCONCLUSIVE, detail="connected, but closed after %d bytes" % len(received))
 
     def succeed(self, fd: int, outcome: str, columns: dict[str, Any]) -> None:
-        """All was said: note the outcome, with the time that connecting took."""
+        """Record the outcome of a completed exchange, with its RTT."""
         _index, sock, started = self.live[fd]
-        rtt, again = TCP_HANDSHAKE.unpack(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, TCP_HANDSHAKE.size))
-        waited = time.monotonic() - started
+        rtt, retransmits = TCP_HANDSHAKE.unpack(
+            sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, TCP_HANDSHAKE.size)
+        )
+        elapsed = time.monotonic() - started
         if outcome == OPEN and self.dialogue.resets:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_ON_CLOSE)
-        # The kernel timed the handshake itself: free of what scheduling adds to our own clock.
-        self.end(fd, outcome, rtt=rtt / 1e6 if rtt and not again else waited, sends=1 + again, **columns)
+        # Prefer the kernel's RTT, which excludes scheduling delay.
+        self.end(fd, outcome, rtt=rtt / 1e6 if rtt and not retransmits else elapsed, sends=1 + retransmits, **columns)
 
     def end(self, fd: int, outcome: str, rtt: float | None = None, **columns: Any) -> None:
-        """Close the connection and note what came of it."""
+        """Close the connection and record its outcome."""
         index, sock, _started = self.live.pop(fd)
         del self.loop.handlers[fd]
         sock.close()
         self.finish(index, outcome, rtt=rtt if outcome == OPEN else None, **columns)
 
     def expire(self, fd: int) -> None:
-        """Nothing more came: no connection is a drop, an open one that stays silent says nothing about the path."""
+        """Record a timeout: a drop if the handshake did not complete, otherwise inconclusive."""
         sock = self.live[fd][1]
         try:
             sock.getpeername()
         except OSError:
             self.end(fd, DROPPED, detail="no answer within %g s" % self.timeout)
         else:
-            said = "broke off" if fd in self.heard else "said nothing"
-            self.end(fd, INCONCLUSIVE, detail="connected, but the other side %s for %g s" % (said, self.timeout))
+            problem = "an incomplete reply" if fd in self.heard else "no data"
+            self.end(fd, INCONCLUSIVE, detail="connected, but received %s within %g s" % (problem, self.timeout))
 
     def close(self) -> None:
-        """Close what is still open."""
+        """Close the remaining connections."""
         for _index, sock, _started in self.live.values():
             sock.close()
         self.live.clear()

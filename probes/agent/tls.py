@@ -1,4 +1,4 @@
-"""TLS handshakes, with all that is known of those that fail."""
+"""Perform TLS and mTLS handshakes, and record the server's certificates and alerts even if they fail."""
 
 from __future__ import annotations
 
@@ -11,30 +11,30 @@ from typing import Any
 from probes.agent.outcomes import DROPPED, OPEN, outcome_of_errno
 from probes.agent.sockets import connect
 
-REACHED_WITHIN = 3.0  # seconds: the kernel sends a second SYN after one, and a server that is busy answers all the same
+REACHED_WITHIN = 3.0  # seconds; allows for a SYN retransmission, and the kernel of a busy server still replies
 
 TLS_CERTIFICATE = 11  # type of the handshake message (RFC 5246, 7.4.2; RFC 8446, 4.4.2)
 
 
-def tls(operation: dict[str, Any], end: float) -> dict[str, Any]:
-    """A handshake with every target, all at once."""
-    import threading  # these take a while to import, and no other plan needs them
+def tls(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+    """Run `handshake` concurrently for `targets`, with `timeout` and `alert_timeout`; return {"targets": [...]}."""
+    import threading  # slow to import and rarely needed
 
-    answers: list[dict[str, Any]] = [{} for _ in operation["targets"]]
+    results: list[dict[str, Any]] = [{} for _ in operation["targets"]]
 
-    def work(number: int, target: dict[str, Any]) -> None:
-        answers[number] = handshake(target, operation["timeout"], operation["alert_timeout"], end)
+    def attempt(index: int, target: dict[str, Any]) -> None:
+        results[index] = handshake(target, operation["timeout"], operation["alert_timeout"], deadline)
 
-    threads = [threading.Thread(target=work, args=item) for item in enumerate(operation["targets"])]
+    threads = [threading.Thread(target=attempt, args=item) for item in enumerate(operation["targets"])]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
-    return {"targets": answers}
+    return {"targets": results}
 
 
 def reach(target: dict[str, Any], timeout: float) -> tuple[socket.socket | None, dict[str, Any]]:
-    """A connection to a target, None where none comes about; and what came of it."""
+    """Return a connected socket, or None, and the TCP outcome."""
     timeout = min(timeout, REACHED_WITHIN)
     try:
         return connect(target["address"], target["port"], timeout), {"outcome": OPEN}
@@ -45,64 +45,64 @@ def reach(target: dict[str, Any], timeout: float) -> tuple[socket.socket | None,
         return None, {"outcome": outcome, "detail": detail}
 
 
-def handshake(target: dict[str, Any], timeout: float, patience: float, end: float) -> dict[str, Any]:
-    """Connect, agree on TLS, listen, speak, listen.
+def handshake(target: dict[str, Any], timeout: float, alert_timeout: float, deadline: float) -> dict[str, Any]:
+    """Connect, negotiate TLS and send a request.
 
-    Gives back the TCP `outcome` and, when it is open: `secured` when the handshake succeeded, `protocol`, `certificate`
-    (base64 DER, also of a handshake that failed after it), `alert` when the other side refused in words of TLS, `heard`
-    (base64), `closed` when it hung up, and `detail` when it failed in another way. `chain` lists all certificates
-    that were presented, the leaf first.
+    The target has `address`, `port`, `name` (SNI), `protocols` (ALPN) and optionally `certificate` and `key` (PEM),
+    `request` (base64) and `plain` (skip TLS). The request is delayed by `alert_timeout`, because TLS 1.3 rejects a
+    client certificate only after the handshake.
+
+    Returns:
+        The TCP `outcome` and, where they apply: `secured`, `protocol`, `certificate` and `chain` (base64 DER, leaf
+        first), `alert`, `response` (base64), `closed` (by the peer) and `detail` (any other error).
     """
     import base64
     import ssl
 
     certificates: list[bytes] = []
-    timeout = max(0.001, min(timeout, end - time.monotonic()))
-    sock, answer = reach(target, timeout)
+    timeout = max(0.001, min(timeout, deadline - time.monotonic()))
+    sock, result = reach(target, timeout)
     if sock is None:
-        return answer
+        return result
     try:
         if not target.get("plain"):
             sock = secure(sock, target, certificates)
-            answer["secured"] = True
-            answer["protocol"] = sock.version()
-        heard = listen_for(sock, patience)
-        if heard is None and target.get("request"):
+            result["secured"] = True
+            result["protocol"] = sock.version()
+        response = listen_for(sock, alert_timeout)
+        if response is None and target.get("request"):
             sock.sendall(base64.b64decode(target["request"]))
-            heard = listen_for(sock, timeout)
-        answer["closed"] = heard == b""
-        answer["response"] = base64.b64encode(heard or b"").decode("ascii")
+            response = listen_for(sock, timeout)
+        result["closed"] = response == b""
+        result["response"] = base64.b64encode(response or b"").decode("ascii")
     except ssl.SSLError as error:
-        said = "%s: %s" % (error.reason, error) if error.reason else str(error)
-        answer["alert" if "ALERT" in said else "detail"] = said
+        message = "%s: %s" % (error.reason, error) if error.reason else str(error)
+        result["alert" if "ALERT" in message else "detail"] = message
     except OSError as error:
-        answer["closed"] = error.errno in (errno.ECONNRESET, errno.EPIPE)
-        answer["detail"] = str(error)
+        result["closed"] = error.errno in (errno.ECONNRESET, errno.EPIPE)
+        result["detail"] = str(error)
     finally:
         sock.close()
-    answer["certificate"] = base64.b64encode(b"".join(certificates[:1])).decode("ascii")
-    answer["chain"] = [base64.b64encode(each).decode("ascii") for each in certificates]
-    return answer
+    result["certificate"] = base64.b64encode(b"".join(certificates[:1])).decode("ascii")
+    result["chain"] = [base64.b64encode(der).decode("ascii") for der in certificates]
+    return result
 
 
 def secure(sock: Any, target: dict[str, Any], certificates: list[bytes]) -> Any:
-    """Put TLS around the connection; the other side's certificates are added to the list.
-
-    They are verified where the target names an authority, and else taken as they come.
-    """
+    """Wrap the socket in TLS and append the server's chain to `certificates`. Verify it only if the target has `ca`."""
     import ssl
 
-    def overhear(_sock: Any, direction: str, version: int, _content: int, kind: int, message: bytes) -> None:
-        # `getpeercert` has nothing to say of a handshake that failed, and in TLS 1.2 it fails where we are refused.
+    def on_message(_sock: Any, direction: str, version: int, _content: int, kind: int, message: bytes) -> None:
+        # `getpeercert` is unavailable after a failed handshake, which is how TLS 1.2 rejects a client.
         if direction == "read" and kind == TLS_CERTIFICATE:
-            latest = version == ssl.TLSVersion.TLSv1_3
-            place = 4 + 3 + (1 + message[4] if latest else 0)
-            while place < len(message):
-                size = int.from_bytes(message[place : place + 3], "big")
-                certificates.append(message[place + 3 : place + 3 + size])
-                place += 3 + size
-                if latest:  # each with extensions behind it
-                    place += 2 + int.from_bytes(message[place : place + 2], "big")
+            tls13 = version == ssl.TLSVersion.TLSv1_3
+            offset = 4 + 3 + (1 + message[4] if tls13 else 0)
+            while offset < len(message):
+                size = int.from_bytes(message[offset : offset + 3], "big")
+                certificates.append(message[offset + 3 : offset + 3 + size])
+                offset += 3 + size
+                if tls13:  # skip the entry's extensions
+                    offset += 2 + int.from_bytes(message[offset : offset + 2], "big")
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     if target.get("ca"):
@@ -111,20 +111,20 @@ def secure(sock: Any, target: dict[str, Any], certificates: list[bytes]) -> Any:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
     context.set_alpn_protocols(target["protocols"])
-    context._msg_callback = overhear  # type: ignore[attr-defined]
+    context._msg_callback = on_message  # type: ignore[attr-defined]
     if target.get("certificate"):
-        # The library takes certificates from files only; this one is in memory and has no name.
-        memory = os.memfd_create("certificate")
+        # ssl loads keys only from files; a memfd keeps the key off the disk.
+        memfd = os.memfd_create("certificate")
         try:
-            os.write(memory, (target["certificate"] + target["key"]).encode("ascii"))
-            context.load_cert_chain("/proc/self/fd/%d" % memory)
+            os.write(memfd, (target["certificate"] + target["key"]).encode("ascii"))
+            context.load_cert_chain("/proc/self/fd/%d" % memfd)
         finally:
-            os.close(memory)
+            os.close(memfd)
     return context.wrap_socket(sock, server_hostname=target["name"])
 
 
 def listen_for(sock: Any, seconds: float) -> bytes | None:
-    """What the other side says within that time: None for nothing, b"" when it hangs up."""
+    """Receive up to 512 bytes; None on timeout, b"" at EOF."""
     sock.settimeout(seconds)
     try:
         data: bytes = sock.recv(512)

@@ -1,4 +1,4 @@
-"""Probes by UDP echo, whole or in fragments."""
+"""Probe reachability with UDP echo, optionally with fragmented datagrams."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from probes.agent.protocols import check_greeting
 
 
 class UdpBatch(DatagramBatch):
-    """UDP echo: the listener's greeting, then our own bytes."""
+    """UDP probes of an agent's listener."""
 
     def build(self, index: int, attempt: int) -> bytes:
-        """Nothing but the body."""
+        """Return the payload, which needs no header."""
         return self.body(index, attempt)
 
     def understand(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
-        """Greeting, newline, the start of the body."""
+        """Parse the greeting line and the echoed token."""
         greeting, newline, body = data.partition(b"\n")
         if not newline or len(body) < TOKEN.size:
             return None
@@ -30,7 +30,7 @@ class UdpBatch(DatagramBatch):
         return index, attempt, outcome, columns
 
     def whose(self, quoted: bytes, address: Any) -> int | None:
-        """By the token; a router may quote too little for that."""
+        """Match by token, or by destination if the router quoted too few bytes."""
         if len(quoted) >= TOKEN.size:
             nonce, index, _attempt = TOKEN.unpack_from(quoted)
             if nonce == self.nonce and index < len(self.targets):
@@ -38,17 +38,17 @@ class UdpBatch(DatagramBatch):
         return self.waiting_for(address)
 
 
-FRAGMENTED = 4000  # bytes: more than any pod's packet holds
+FRAGMENTED = 4000  # bytes; exceeds the pod MTU except with jumbo frames
 
 
 class UdpFragments(UdpBatch):
-    """Datagrams that the kernel sends in fragments: only the first of them says for which port it is."""
+    """Fragmented UDP probes. Only the first fragment carries the port that a filter matches."""
 
     def open(self, loop: Loop) -> None:
-        """Ask for fragments."""
+        """Open the socket with DF cleared."""
         super().open(loop)
         self.sock.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, IP_PMTUDISC_DONT)
 
     def build(self, index: int, attempt: int) -> bytes:
-        """The token and a filling."""
+        """Pad the token to force fragmentation."""
         return self.body(index, attempt).ljust(FRAGMENTED, b".")

@@ -1,4 +1,4 @@
-"""Makes one text of the agent's modules for pods, where nothing but the standard library can be imported."""
+"""Bundle the probe agent's modules into one source text that runs in a pod without installation."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ FOLDER = Path(__file__).parents[1] / "agent"
 
 @cache
 def agent_source() -> str:
-    """All modules of the agent, each behind those that it imports. Raises CycleError when they go round in a circle."""
+    """Concatenate the modules in dependency order. Raises graphlib.CycleError on an import cycle."""
     modules = {path.stem: Module(path.read_text("utf-8")) for path in sorted(FOLDER.glob("*.py"))}
     order = list(TopologicalSorter({name: module.needs for name, module in modules.items()}).static_order())
     imports = dict.fromkeys(chain.from_iterable(modules[name].imports for name in order))
@@ -23,29 +23,28 @@ def agent_source() -> str:
 
 
 class Module:
-    """A module in its parts.
+    """An agent module, split into imports and body.
 
     Attributes:
-        needs: names of the modules of the agent that it imports.
-        imports: its imports of the standard library. Those of `typing` are left out: only annotations need them, and
-            nothing evaluates those.
-        body: everything else, without the module's docstring.
+        needs: the agent modules that it imports.
+        imports: its standard-library imports, except `typing`: annotations are never evaluated.
+        body: the remaining source, without the module docstring.
     """
 
     def __init__(self, text: str) -> None:
         self.needs: list[str] = []
         self.imports: list[str] = []
-        # All imports stand before the first two empty lines; the rest is not read, which would take ten times as long.
-        head, gap, rest = text.partition("\n\n\n")
-        left_out: set[int] = set()
+        # Imports precede the first two blank lines. Parsing only that part is ten times faster.
+        head, separator, rest = text.partition("\n\n\n")
+        omitted: set[int] = set()
         for statement in ast.parse(head).body:
             if self._leaves_out(statement):
-                left_out.update(range(statement.lineno, (statement.end_lineno or statement.lineno) + 1))
-        kept = (line for number, line in enumerate(head.split("\n"), 1) if number not in left_out)
-        self.body = ("\n".join(kept) + gap + rest).strip("\n")
+                omitted.update(range(statement.lineno, (statement.end_lineno or statement.lineno) + 1))
+        kept = (line for number, line in enumerate(head.split("\n"), 1) if number not in omitted)
+        self.body = ("\n".join(kept) + separator + rest).strip("\n")
 
     def _leaves_out(self, statement: ast.stmt) -> bool:
-        """Whether it is no part of the body; what it imports is noted."""
+        """Record an import, and return whether the statement is omitted from the body."""
         match statement:
             case ast.Expr(value=ast.Constant(value=str())):
                 return statement.lineno == 1

@@ -1,4 +1,4 @@
-"""Runs the agent in a pod: one exec, a plan in, a result out."""
+"""Run the probe agent in a pod over exec and parse its result. `probes.agent` describes the protocol."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ Operation: TypeAlias = dict[str, Any]
 
 ATTEMPTS = 3
 OVERHEAD = timedelta(seconds=15)
-"""What connecting, starting Python and both control probes may take, on top of the plan's own deadline."""
+"""Allowance for connecting, starting Python and both control probes, in addition to the operations' deadline."""
 
 MARK = b"\x1eRESULT "
 CLOCK_MARK = b"\x1eCLOCK\n"
-"""By which an agent asks what time it is here."""
+"""The agent's request for the runner's time."""
 ROUND_MARK = b"\x1eROUND "
-"""Before what a watching agent found in a round: as the operation "watch" tells it."""
+"""Prefix of a sample that the "watch" and "hold" operations stream."""
 BOOT = """import os,sys,marshal,select,signal,importlib.util as f
 def r():
  n=d=b''
@@ -49,23 +49,21 @@ while 1:
  if not p:g['main'](sys.stdin.buffer,sys.stdout.buffer);os._exit(0)
  signal.alarm(0);w=os.waitpid(p,0)[1];w=w>>8 or w and 128+(w&127);os.write(1,b'\\x1eENDED %d\\n'%w)
 """
-"""Runs the agent for one plan after the other, each in a process of its own, and says how that ended.
+"""Loads the agent, forks it for each request and reports the child's exit code.
 
-It has the agent's byte code where the pod's Python is of the runner's version, else its source. Starting Python is most
-of what a small plan costs, so one that is there already is kept for the next plan. It ends with its standard input, and
-by itself when it is forgotten. A plan's process leaves without Python's clean-up, which would touch, and so copy, every
-page that it shares: 20 ms for an empty plan instead of 3.
+It uses the bytecode if the pod's Python matches the runner's, otherwise the source. Interpreter startup dominates a
+small request, so the process stays until stdin closes or it has been idle for 15 minutes. Children skip interpreter
+shutdown, which would copy every shared page: 20 ms instead of 3 for an empty request.
 """
 
 COMMAND = ["python3", "-I", "-S", "-c", BOOT]
 
 _MAKING = Lock()
-"""Held by the thread that makes the program: all threads want it first of all, and Python 3.11.2 gives up a syntax tree
-("recursion depth mismatch") when another thread makes one meanwhile."""
+"""Python 3.11.2 fails with "recursion depth mismatch" when two threads build an AST concurrently."""
 
 
 class Execs(Protocol):
-    """Anything that can run a command in a pod: a cluster. `retries` counts what the instrument had to do again."""
+    """A cluster or vantage point that runs commands. `retries` counts retried requests and execs."""
 
     retries: int
 
@@ -78,37 +76,37 @@ class Execs(Protocol):
         within: timedelta,
         stdin: bytes = b"",
         container: str | None = None,
-        answer: Answer | None = None,
+        on_stdout: Answer | None = None,
     ) -> Completed:
-        """Run it to its end."""
+        """Run a command and wait for it to exit."""
 
 
 @runtime_checkable
 class Converses(Execs, Protocol):
-    """Anything that can keep a command running in a pod and ask it again: a cluster, but not an outpost."""
+    """An executor that can reuse a running command: a cluster, but not a vantage point."""
 
-    def converse(
+    def exec_persistent(
         self,
         namespace: str,
         pod: str,
         command: list[str],
         *,
-        opening: bytes,
+        preamble: bytes,
         stdin: bytes,
         within: timedelta,
-        answer: Answer | None = None,
+        on_stdout: Answer | None = None,
     ) -> Completed:
-        """Ask the one that is running; start it with the opening where none is."""
+        """Send `stdin` to the command, first starting it with `preamble` if it is not running."""
 
 
 @dataclass(frozen=True)
 class AgentRun:
-    """What an agent answered.
+    """The result of one agent request.
 
     Attributes:
-        operations: the answers, one per operation of the plan, in its order.
-        control_failure: why the agent must not be believed: its own listener did not answer it; "" when it did.
-        retries: how often the exec had to be opened again before the agent answered.
+        operations: one result per operation, in request order.
+        control_failure: why the control probe failed, which invalidates the results; "" if it passed.
+        retries: the number of exec retries.
     """
 
     operations: tuple[dict[str, Any], ...]
@@ -117,14 +115,14 @@ class AgentRun:
 
 
 def agent_program() -> bytes:
-    """What BOOT reads: the byte code's version, the byte code, the source."""
+    """Return the input of `BOOT`: magic number, bytecode and source, each length-prefixed."""
     with _MAKING:
         return make_agent_program()
 
 
 @cache
 def make_agent_program() -> bytes:
-    """Make it, which two threads must not do at once: whoever wants it asks `agent_program`."""
+    """Compile the agent. Not thread-safe; use `agent_program`."""
     source = agent_source().encode()
     code = marshal.dumps(compile(source, "<agent>", "exec"))
     return framed(MAGIC_NUMBER) + framed(code) + framed(source)
@@ -140,61 +138,51 @@ def run_agent(
     control: tuple[str, int, str] | None = None,
     hear: Answer | None = None,
 ) -> AgentRun:
-    """Run a plan in a pod.
+    """Run operations in a pod. A broken exec stream is retried; a completed measurement never is.
 
-    Only a stream that broke is tried again, and never one that gave a result: the instrument is repeated, not the
-    measurement.
-
-    Args:
-        cluster: where the pod is.
-        namespace: the pod's.
-        pod: its name.
-        operations: what to do, as probes/agent describes it.
-        within: time for the operations; what is unfinished then is inconclusive.
-        control: address, port and identity of a listener that must answer before and after.
-        hear: told each piece of what the agent says meanwhile; what it gives back is said to the agent.
+    Probes that are unfinished after `within` are inconclusive. `control` is the (address, port, identity) of a listener
+    that must respond before and after the operations.
 
     Raises:
-        PodGone: the pod is not there, or went away.
-        ExecFailed: the stream broke, again and again.
-        AgentCrashed: the agent ended without a result, or with a garbled one.
-        DeadlineExceeded: no result in time.
+        PodGone: the pod was deleted or has terminated.
+        ExecFailed: the stream broke on every attempt.
+        AgentCrashed: the agent exited without a valid result.
+        DeadlineExceeded: no result arrived in time.
     """
-    plan = {"deadline": within.total_seconds(), "control": control, "operations": operations}
-    asked = framed(json.dumps(plan).encode("ascii"))
+    request = {"deadline": within.total_seconds(), "control": control, "operations": operations}
+    payload = framed(json.dumps(request).encode("ascii"))
     retries = 0
 
-    def again(_state: RetryCallState) -> None:
+    def count_retry(_state: RetryCallState) -> None:
         nonlocal retries
         retries += 1
         cluster.retries += 1
 
-    # Only an agent that will ask is listened to while it runs.
-    listener = tell_time if any(operation["op"] == "clock" for operation in operations) else hear
-    dialogue = {"answer": listener} if listener else {}
+    handler = tell_time if any(operation["op"] == "clock" for operation in operations) else hear
+    options = {"on_stdout": handler} if handler else {}
     # "take_counters" resets what it reads: after a lost response, a retry would report that no packet arrived.
     idempotent = all(operation["op"] != "take_counters" for operation in operations)
     attempts = Retrying(
         stop=stop_after_attempt(ATTEMPTS if idempotent else 1),
         wait=wait_random_exponential(multiplier=0.1, max=1.0),
         retry=retry_if_exception_type(ExecFailed),
-        before_sleep=again,
+        before_sleep=count_retry,
         reraise=True,
     )
     if isinstance(cluster, Converses):
-        ask = partial(cluster.converse, opening=agent_program(), stdin=asked)
+        execute = partial(cluster.exec_persistent, preamble=agent_program(), stdin=payload)
     else:
-        ask = partial(cluster.exec, stdin=agent_program() + asked)
-    completed = attempts(ask, namespace, pod, COMMAND, within=within + OVERHEAD, **dialogue)
+        execute = partial(cluster.exec, stdin=agent_program() + payload)
+    completed = attempts(execute, namespace, pod, COMMAND, within=within + OVERHEAD, **options)
     result = read_result(pod, completed)
     return AgentRun(tuple(result["operations"]), result["control_failure"], retries)
 
 
 def run_probe(cluster: Execs, pod: ProbePod, operations: list[Operation], *, within: timedelta) -> AgentRun:
-    """Run a plan in a standing probe whose listener proves it well.
+    """Run operations in a probe pod, with its own listener as the positive control.
 
     Raises:
-        ProbeError: as `run_agent`; or its own listener did not answer it, and what it saw proves nothing.
+        ProbeError: as `run_agent`, or the control probe failed.
     """
     run = run_agent(cluster, pod.namespace, pod.name, operations, within=within, control=pod.control)
     if run.control_failure:
@@ -203,44 +191,40 @@ def run_probe(cluster: Execs, pod: ProbePod, operations: list[Operation], *, wit
 
 
 def ask_probe(cluster: Execs, pod: ProbePod, operation: Operation, *, within: timedelta) -> dict[str, Any]:
-    """What comes of a single operation in a standing probe.
-
-    Raises:
-        ProbeError: as `run_probe`; or the operation could not be done.
-    """
-    answer = run_probe(cluster, pod, [operation], within=within).operations[0]
-    if "error" in answer:
-        raise ProbeError(f"{pod.identity}: {answer['error']}")
-    return answer
+    """Return the result of one operation. Raises ProbeError as `run_probe`, or if the operation fails."""
+    result = run_probe(cluster, pod, [operation], within=within).operations[0]
+    if "error" in result:
+        raise ProbeError(f"{pod.identity}: {result['error']}")
+    return result
 
 
-def tell_time(said: bytes) -> bytes:
-    """The time, for an agent that has just asked for it; nothing for whatever else it says."""
-    return b"%.6f\n" % time.time() if CLOCK_MARK in said else b""
+def tell_time(output: bytes) -> bytes:
+    """Return the Unix time as a line if the agent's output requests it, otherwise b""."""
+    return b"%.6f\n" % time.time() if CLOCK_MARK in output else b""
 
 
 def framed(data: bytes) -> bytes:
-    """Bytes behind their length: the reader needs no end of file, which exec v4 cannot give."""
+    """Prefix data with its length, because exec v4 cannot signal EOF."""
     return b"%d\n" % len(data) + data
 
 
 def read_result(pod: str, completed: Completed) -> dict[str, Any]:
-    """The last framed result on standard output. Raises AgentCrashed when there is none."""
-    said = completed.stderr[-800:].decode("utf-8", "replace").strip()
+    """Parse the last result on stdout. Raises AgentCrashed if it is missing or truncated, or the agent failed."""
+    stderr = completed.stderr[-800:].decode("utf-8", "replace").strip()
     if completed.exit_code:
-        raise AgentCrashed(f"{pod}: the agent ended with {completed.exit_code}: {said or 'it said nothing'}")
+        raise AgentCrashed(f"{pod}: the agent exited with code {completed.exit_code}: {stderr or 'no error output'}")
     _before, mark, rest = completed.stdout.rpartition(MARK)
     size, _space, body = rest.partition(b" ")
     if not mark or not size.isdigit():
-        raise AgentCrashed(f"{pod}: the agent ended without a result: {said or 'it said nothing'}")
+        raise AgentCrashed(f"{pod}: the agent exited without a result: {stderr or 'no error output'}")
     if len(body) < int(size):
-        raise AgentCrashed(f"{pod}: the result is cut short ({len(body)} of {int(size)} bytes)")
+        raise AgentCrashed(f"{pod}: the result is truncated ({len(body)} of {int(size)} bytes)")
     result: dict[str, Any] = json.loads(body[: int(size)])
     return result
 
 
 def column(batch: dict[str, Any], name: str) -> list[Any]:
-    """One column of a batch's result, spelt out: a value per probe."""
+    """Decode a column of a batch result into one value per probe."""
     encoded = batch["columns"][name]
     values, index = encoded["values"], encoded["index"]
-    return values * batch["count"] if index is None else [values[place] for place in index]
+    return values * batch["count"] if index is None else [values[position] for position in index]

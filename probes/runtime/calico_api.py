@@ -1,4 +1,4 @@
-"""Where Calico keeps its things in a cluster: the API group that is served, and the calico-node pods."""
+"""Find Calico's API group, resources and calico-node pods in a cluster."""
 
 from __future__ import annotations
 
@@ -13,17 +13,13 @@ CONTAINER = "calico-node"
 
 
 def calico_group(cluster: Cluster) -> str:
-    """The API group to read: `projectcalico.org` where it is served, else the one that objects are stored in."""
+    """Return `projectcalico.org` if the cluster serves it, otherwise the CRD group."""
     served = {group["name"] for group in cluster.get("/apis").get("groups") or []}
     return SERVED_GROUP if SERVED_GROUP in served else STORED_GROUP
 
 
 def calico_objects(cluster: Cluster, group: str, plural: str) -> list[KubeObject]:
-    """All objects of a kind; from the stored ones where the server of the other group is registered but down.
-
-    Raises:
-        ApiError: neither can be listed.
-    """
+    """List a resource, falling back to its CRD if Calico's API server is unavailable. Raises ApiError."""
     try:
         return cluster.items(f"/apis/{group}/{VERSIONS[group]}/{plural}")
     except ApiError as error:
@@ -33,7 +29,7 @@ def calico_objects(cluster: Cluster, group: str, plural: str) -> list[KubeObject
 
 
 def calico_node_pods(cluster: Cluster) -> list[KubeObject]:
-    """The calico-node pods that run. Raises ApiError."""
+    """List the running calico-node pods. Raises ApiError."""
     pods = cluster.items("/api/v1/pods", labelSelector=CALICO_NODE_SELECTOR)
     return [
         pod
@@ -45,6 +41,6 @@ def calico_node_pods(cluster: Cluster) -> list[KubeObject]:
 
 
 def calico_namespace(cluster: Cluster) -> str | None:
-    """The namespace that calico-node runs in; None when it does not run. Raises ApiError."""
+    """Return the namespace of calico-node, or None if it is not running. Raises ApiError."""
     namespaces = {pod["metadata"]["namespace"] for pod in calico_node_pods(cluster)}
     return next((namespace for namespace in CALICO_NAMESPACES if namespace in namespaces), None)

@@ -1,4 +1,4 @@
-"""Clocks: what questions for the time tell of the clock that was asked."""
+"""Estimate the offset between two clocks from timestamp exchanges."""
 
 from __future__ import annotations
 
@@ -6,13 +6,10 @@ from collections.abc import Sequence
 
 
 def read_rounds(rounds: Sequence[Sequence[float]]) -> tuple[float, float]:
-    """How far the clock that was asked is ahead of the asker's (s), give or take how much (s).
+    """Return (offset, error bound) in seconds; the offset is positive if the server's clock is ahead.
 
-    The answer was given between the question and its arrival. Whoever is busy answers late now and then, so that the
-    quickest round tells most, as in NTP's clock filter (RFC 5905, section 10).
-
-    Args:
-        rounds: of each question, the asker's time before it, the time that was told, and the asker's time after it.
+    Each round is (client time before, server time, client time after). The one with the lowest RTT is used, as in NTP's
+    clock filter (RFC 5905, section 10).
     """
-    before, told, after = min(rounds, key=lambda times: times[2] - times[0])
-    return told - (before + after) / 2, (after - before) / 2
+    before, server_time, after = min(rounds, key=lambda times: times[2] - times[0])
+    return server_time - (before + after) / 2, (after - before) / 2

@@ -1,8 +1,7 @@
-"""Probe pods: how they are placed, found ready, and removed again, even after a crash.
+"""Create probe pods, start their listeners and delete them, including those left by a crashed run.
 
-Every object carries the label `meshproof/owned=true`, the label `meshproof/run`, and the time after which nobody needs
-it any more in the annotation `meshproof/expires`. Pods end by themselves at that time; what is left of them is removed
-by the next run. Nothing that lacks the label is ever touched.
+Every object has the labels `meshproof/owned=true` and `meshproof/run`, and the annotation `meshproof/expires`. Pods
+exit when they expire, and the next run deletes them. Pods without the ownership label are never deleted.
 """
 
 from __future__ import annotations
@@ -45,10 +44,10 @@ ACCOUNT_WITHIN = timedelta(seconds=10)
 GRACE_SECONDS = 1
 UNPRIVILEGED_USER = 65532
 TCP_PORT, UDP_PORT, SINK_PORT = 20257, 20257, 20258
-"""Below the ranges of node ports and of ephemeral ports. A port that is taken is replaced by a free one."""
+"""Below the NodePort and ephemeral ranges. A port that is in use is replaced by a free one."""
 
-# The pod's first process: reaps what the agent leaves, ends at once on SIGTERM, and by itself when its time is over.
-# Only the latter is a success, after which it is not restarted.
+# PID 1 of the pod: reaps the agent's daemons, and exits on SIGTERM or at expiry. Only expiry exits with 0, which
+# prevents a restart.
 IDLE = (
     "import signal as s,sys;e=lambda n,_:sys.exit(n==s.SIGTERM);s.signal(s.SIGTERM,e);s.signal(s.SIGALRM,e);"
     "s.signal(s.SIGCHLD,s.SIG_IGN);s.alarm(int(sys.argv[1]))\nwhile True:s.pause()"
@@ -56,32 +55,28 @@ IDLE = (
 
 
 def deploy(mesh: Mesh, per_node: int = 1) -> ProbeSet:
-    """Place probes on every node that is ready, start their listeners, and wait until they listen.
+    """Create probe pods on every Ready node and wait for their listeners. A node where this fails becomes a gap.
 
-    A node where that does not work becomes a gap. When it works nowhere, what was made is removed again.
-
-    Args:
-        mesh: the clusters.
-        per_node: pods in the pod network on each node; one more in the node's own where that is allowed.
+    Each node gets `per_node` pods, and a hostNetwork pod if node probes are enabled.
 
     Raises:
-        ProbeError: nothing could be placed anywhere.
+        ProbeError: no pod became ready; the created objects are deleted first.
     """
-    placed = place(mesh, per_node)
+    probe_set = place(mesh, per_node)
     try:
-        return wait_ready(mesh, placed)
+        return wait_ready(mesh, probe_set)
     except BaseException:
-        with suppress(ProbeError):  # the first failure is the one to tell
-            remove(mesh, placed)
+        with suppress(ProbeError):  # report the original error
+            remove(mesh, probe_set)
         raise
 
 
 def place(mesh: Mesh, per_node: int = 1) -> ProbeSet:
-    """Create the probe pods without waiting for them. Raises ProbeError when a cluster lets none be created."""
+    """Create the probe pods without waiting for them. Raises ProbeError if none can be created."""
     run = run_label(mesh.run_id)
     expires = (datetime.now(UTC) + LIFE).isoformat(timespec="seconds")
     gaps: list[Gap] = []
-    wanted: list[ProbePod] = []
+    planned: list[ProbePod] = []
     created_namespaces = []
     for region, prepared in mesh.each_region(lambda cluster: _prepare(mesh.fleet, cluster, run, expires)):
         if isinstance(prepared, ProbeError):
@@ -91,10 +86,10 @@ def place(mesh: Mesh, per_node: int = 1) -> ProbeSet:
             created_namespaces.append(region)
         gaps += (Gap(region, f"probe pods on node {node}", "the node is not Ready") for node in prepared.unready)
         for node in prepared.nodes:
-            wanted += _pods_for(mesh.fleet, region, node, run, per_node)
+            planned += _pods_for(mesh.fleet, region, node, run, per_node)
     created = []
     for pod, outcome in mesh.each(
-        wanted,
+        planned,
         lambda pod: pod.region,
         lambda cluster, pod: create(cluster, pod, pod_manifest(mesh.fleet, pod, run, expires)),
     ):
@@ -102,26 +97,28 @@ def place(mesh: Mesh, per_node: int = 1) -> ProbeSet:
             gaps.append(Gap(pod.region, f"probe pod {pod.name} on node {pod.node}", str(outcome)))
         else:
             created.append(pod)
-    placed = ProbeSet(run, mesh.fleet.probe_namespace, expires, tuple(created), tuple(created_namespaces), tuple(gaps))
+    probe_set = ProbeSet(
+        run, mesh.fleet.probe_namespace, expires, tuple(created), tuple(created_namespaces), tuple(gaps)
+    )
     if not created:
         with suppress(ProbeError):
-            remove(mesh, placed)
+            remove(mesh, probe_set)
         raise ProbeError("no probe pod could be created anywhere: " + (gaps[0].error if gaps else "there is no node"))
-    return placed
+    return probe_set
 
 
 def wait_ready(mesh: Mesh, probe_set: ProbeSet, within: timedelta = READY_WITHIN) -> ProbeSet:
-    """Wait until every pod runs and its listeners listen; a set that is ready already is given back as it is.
+    """Wait for the pods to run and start their listeners. A set that is already ready is returned unchanged.
 
     Raises:
-        ProbeError: not one became ready in time; the message holds what the first one is waiting for.
+        ProbeError: no pod became ready in time.
     """
     if all(pod.ready for pod in probe_set.pods):
         return probe_set
     ready: list[ProbePod] = []
     gaps = list(probe_set.gaps)
     retries = probe_set.retries
-    for region, outcome in mesh.each_region(lambda cluster: _listening(cluster, mesh, probe_set, within)):
+    for region, outcome in mesh.each_region(lambda cluster: _start_region(cluster, mesh, probe_set, within)):
         if isinstance(outcome, ProbeError):
             gaps.append(Gap(region, "probe pods", str(outcome)))
             continue
@@ -132,38 +129,38 @@ def wait_ready(mesh: Mesh, probe_set: ProbeSet, within: timedelta = READY_WITHIN
             else:
                 gaps.append(Gap(region, f"probe pod {pod.name} on node {pod.node}", listening))
     if not ready:
-        why = gaps[-1].error if gaps else "none was created"
-        raise ProbeError(f"no probe pod became ready within {within.total_seconds():g} s: {why}")
-    order = {pod.identity: place for place, pod in enumerate(probe_set.pods)}
+        reason = gaps[-1].error if gaps else "none was created"
+        raise ProbeError(f"no probe pod became ready within {within.total_seconds():g} s: {reason}")
+    order = {pod.identity: index for index, pod in enumerate(probe_set.pods)}
     ready.sort(key=lambda pod: order[pod.identity])
     return replace(probe_set, pods=tuple(ready), gaps=tuple(gaps), retries=retries)
 
 
 def restore(mesh: Mesh, probe_set: ProbeSet) -> ProbeSet:
-    """The same pods after nodes have rebooted: with their new addresses, and with their listeners started again.
+    """Refresh the pods' addresses and restart their listeners after a node reboot.
 
-    A pod that does not return becomes a gap. Raises ProbeError as `wait_ready`.
+    A pod that does not recover becomes a gap. Raises ProbeError as `wait_ready`.
     """
-    unknown = replace(probe_set, pods=tuple(replace(pod, address=None) for pod in probe_set.pods))
+    pending = replace(probe_set, pods=tuple(replace(pod, address=None) for pod in probe_set.pods))
     # Until its kubelet reports again, the API shows a pod as ready at its old address.
     return poll(
-        lambda: wait_ready(mesh, unknown), until=lambda found: found.gaps == probe_set.gaps, within=READY_WITHIN
+        lambda: wait_ready(mesh, pending), until=lambda restored: restored.gaps == probe_set.gaps, within=READY_WITHIN
     )
 
 
 def remove(mesh: Mesh, probe_set: ProbeSet) -> None:
-    """Remove the pods of a run, and the namespace where this run made it. Everything is tried.
+    """Delete a run's pods in every cluster, and the namespace if the run created it.
 
     Raises:
-        ProbeError: a cluster did not let something be removed; it ends by itself when it expires.
+        ProbeError: a deletion failed. The remaining pods exit when they expire.
     """
     selector = f"{OWNED}=true,{RUN}={probe_set.run}"
 
     def clear(cluster: Cluster) -> None:
-        # Asked rather than remembered: a create whose answer was lost has made a pod all the same.
-        for place in namespaces(mesh.fleet):
-            for pod in cluster.items(_pods_path(place), labelSelector=selector):
-                cluster.delete(_pod_path(place, pod["metadata"]["name"]), grace_seconds=GRACE_SECONDS)
+        # List by label: a create request whose response was lost may still have succeeded.
+        for namespace in namespaces(mesh.fleet):
+            for pod in cluster.items(_pods_path(namespace), labelSelector=selector):
+                cluster.delete(_pod_path(namespace, pod["metadata"]["name"]), grace_seconds=GRACE_SECONDS)
         if cluster.region in probe_set.created_namespaces:
             cluster.delete(f"/api/v1/namespaces/{probe_set.namespace}")
 
@@ -173,51 +170,49 @@ def remove(mesh: Mesh, probe_set: ProbeSet) -> None:
 
 
 def sweep(mesh: Mesh) -> tuple[str, ...]:
-    """Remove what crashed runs left behind: owned pods, and namespaces that we made, past their expiry.
-
-    Pods of a run that is still alive have not expired. Names of the removed things are given back.
+    """Delete the expired pods and namespaces of earlier runs; return them as "REGION/NAMESPACE[/POD]".
 
     Raises:
-        ProbeError: a cluster did not let something be removed.
+        ProbeError: listing or deleting failed.
     """
     namespace = mesh.fleet.probe_namespace
 
     def clear(cluster: Cluster) -> list[str]:
         removed = []
-        for place in namespaces(mesh.fleet):
-            for pod in cluster.items(_pods_path(place), labelSelector=f"{OWNED}=true"):
+        for pod_namespace in namespaces(mesh.fleet):
+            for pod in cluster.items(_pods_path(pod_namespace), labelSelector=f"{OWNED}=true"):
                 if expired(pod):
-                    cluster.delete(_pod_path(place, pod["metadata"]["name"]), grace_seconds=0)
-                    removed.append(f"{cluster.region}/{place}/{pod['metadata']['name']}")
+                    cluster.delete(_pod_path(pod_namespace, pod["metadata"]["name"]), grace_seconds=0)
+                    removed.append(f"{cluster.region}/{pod_namespace}/{pod['metadata']['name']}")
         try:
-            found = cluster.get(f"/api/v1/namespaces/{namespace}")
+            resource = cluster.get(f"/api/v1/namespaces/{namespace}")
         except ApiError as error:
             if error.status == HTTPStatus.NOT_FOUND:
                 return removed
             raise
-        if EXPIRES in (found["metadata"].get("annotations") or {}) and expired(found):
+        if EXPIRES in (resource["metadata"].get("annotations") or {}) and expired(resource):
             cluster.delete(f"/api/v1/namespaces/{namespace}")
             removed.append(f"{cluster.region}/{namespace}")
         return removed
 
-    swept: list[str] = []
+    deleted: list[str] = []
     for _region, outcome in mesh.each_region(clear):
         if isinstance(outcome, ProbeError):
             raise outcome
-        swept += outcome
-    return tuple(swept)
+        deleted += outcome
+    return tuple(deleted)
 
 
 def namespaces(fleet: Fleet) -> tuple[str, ...]:
-    """Where pods of ours may be: the probe namespace, and that of the pods that wear the roles of policy."""
+    """Return the namespaces of the probe pods and the policy test pods."""
     policy = fleet.plan.policy if Capability.POLICY in fleet.capabilities else None
     own = (policy.namespace,) if policy and policy.namespace else ()
     return tuple(dict.fromkeys((fleet.probe_namespace, *own)))
 
 
-def expired(found: KubeObject) -> bool:
-    """Whether an owned object's time is over. One that is marked as ours without a readable time has none left."""
-    text = (found["metadata"].get("annotations") or {}).get(EXPIRES, "")
+def expired(resource: KubeObject) -> bool:
+    """Return whether an owned object has expired. A missing or invalid expiry counts as expired."""
+    text = (resource["metadata"].get("annotations") or {}).get(EXPIRES, "")
     try:
         expires = datetime.fromisoformat(text)
     except ValueError:
@@ -226,12 +221,12 @@ def expired(found: KubeObject) -> bool:
 
 
 def run_label(run_id: str) -> str:
-    """The run's id as a label value: at most 63 characters, beginning and ending with a letter or digit."""
+    """Convert a run ID to a label value: at most 63 characters, alphanumeric at both ends."""
     return re.sub(r"[^A-Za-z0-9._-]", "-", run_id)[-63:].strip("._-")
 
 
 def pod_name(run: str, node: str, suffix: str) -> str:
-    """A pod name that tells the node, unique in the run and within the 63 characters of a host name."""
+    """Return a pod name that includes the node, is unique in the run and is a valid DNS label (RFC 1123)."""
     short = re.sub(r"[^a-z0-9]", "", run.lower())[-6:]
     name = f"probe-{short}-{re.sub(r'[^a-z0-9-]', '-', node.lower())}-{suffix}"
     if len(name) <= 63 and "." not in node:
@@ -241,22 +236,21 @@ def pod_name(run: str, node: str, suffix: str) -> str:
 
 
 def let_craft(spec: KubeObject) -> None:
-    """Have the pod run as root with no capability but NET_RAW: it may send packets as they are."""
+    """Modify a pod spec to run as root with only CAP_NET_RAW, for raw sockets."""
     spec["securityContext"] |= {"runAsNonRoot": False, "runAsUser": 0, "runAsGroup": 0}
     spec["containers"][0]["securityContext"]["capabilities"]["add"] = ["NET_RAW"]
 
 
 def pod_manifest(fleet: Fleet, pod: ProbePod, run: str, expires: str) -> KubeObject:
-    """The pod: bound to its node, within PodSecurity "restricted" unless it uses the node's network.
+    """Build a probe Pod that is bound to its node and, unless it uses hostNetwork, meets Pod Security "restricted".
 
-    A probe on the host is root with no capability but NET_RAW, which ICMP needs there: a pod in the host's network
-    may not set `ping_group_range`.
+    A hostNetwork pod cannot set `ping_group_range`, so it needs CAP_NET_RAW for ICMP.
     """
     container: KubeObject = {
         "name": CONTAINER,
         "image": fleet.probe_image,
         "command": ["python3", "-I", "-S", "-c", IDLE, str(int(LIFE.total_seconds()))],
-        # No limit on the CPU: throttling would be measured as latency of the network.
+        # No CPU limit: throttling would be measured as network latency.
         "resources": {"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"memory": "256Mi"}},
         "securityContext": {
             "allowPrivilegeEscalation": False,
@@ -266,7 +260,7 @@ def pod_manifest(fleet: Fleet, pod: ProbePod, run: str, expires: str) -> KubeObj
     }
     spec: KubeObject = {
         "nodeName": pod.node,
-        "restartPolicy": "OnFailure",  # it returns with a node that was powered off
+        "restartPolicy": "OnFailure",  # restarts after a node reboot
         "activeDeadlineSeconds": int(LIFE.total_seconds()),
         "terminationGracePeriodSeconds": GRACE_SECONDS,
         "automountServiceAccountToken": False,
@@ -305,15 +299,13 @@ def pod_manifest(fleet: Fleet, pod: ProbePod, run: str, expires: str) -> KubeObj
 
 
 def _client_labels(policy: PolicyPlan | None, region: str) -> dict[str, str]:
-    """What policy asks of the database's clients: probes are some."""
+    """Return the labels with which network policy admits probes as database clients."""
     known = policy is not None and any(role.name == CLIENT for role in policy.roles)
     return policy.labels(CLIENT, region) if policy and known else {}
 
 
 @dataclass(frozen=True)
 class _Prepared:
-    """A cluster that is ready to take probes."""
-
     nodes: tuple[str, ...]
     unready: tuple[str, ...]
     namespace_created: bool
@@ -321,8 +313,6 @@ class _Prepared:
 
 @dataclass(frozen=True)
 class _Listening:
-    """A probe whose listeners run."""
-
     pod: ProbePod
     retries: int
 
@@ -336,7 +326,7 @@ def _prepare(fleet: Fleet, cluster: Cluster, run: str, expires: str) -> _Prepare
 
 
 def _ensure_namespace(fleet: Fleet, cluster: Cluster, run: str, expires: str) -> bool:
-    """Make the probe namespace if it is not there; whether it was made."""
+    """Create the probe namespace if it is missing; return whether it was created."""
     if cluster.has_namespace(fleet.probe_namespace):
         return False
     host = Capability.NODE_PROBES in fleet.capabilities
@@ -358,10 +348,10 @@ def _pods_for(fleet: Fleet, region: str, node: str, run: str, per_node: int) -> 
 
 
 def create(cluster: Cluster, pod: ProbePod, manifest: KubeObject) -> KubeObject:
-    """Create a pod of ours, which may be there already because an answer was lost. Raises ApiError."""
+    """Create a pod idempotently and return the API object. Raises ApiError."""
 
     def account_missing(error: BaseException) -> bool:
-        # A new namespace has no service account for a moment; servers say 403 or 500 until it has.
+        # Until a new namespace has its default ServiceAccount, the API server returns 403 or 500.
         return isinstance(error, ApiError) and "serviceaccount" in error.reason.lower()
 
     attempts = Retrying(
@@ -373,29 +363,19 @@ def create(cluster: Cluster, pod: ProbePod, manifest: KubeObject) -> KubeObject:
     try:
         return attempts(cluster.create, _pods_path(pod.namespace), manifest)
     except ApiError as error:
-        # The name is ours alone: it is there because an answer of ours was lost and the request was made again.
+        # The name is unique to this run, so a conflict means that a retried request had already succeeded.
         if error.status != HTTPStatus.CONFLICT:
             raise
         return cluster.get(pod_path(pod))
 
 
-def owned_service(created: KubeObject, name: str, spec: KubeObject, **annotations: str) -> KubeObject:
-    """A Service beside a pod of ours, owned by it.
-
-    The cluster's garbage collector removes it with the pod, after a crash as well: to create it is the only right that
-    this takes.
-
-    Args:
-        created: the pod, as the API has it.
-        name: the Service's.
-        spec: the Service's.
-        annotations: besides that which says when it expires.
-    """
-    return {"apiVersion": "v1", "kind": "Service", "metadata": owned_by(created, name, **annotations), "spec": spec}
+def owned_service(pod: KubeObject, name: str, spec: KubeObject, **annotations: str) -> KubeObject:
+    """Build a Service that is garbage-collected with a probe pod, so cleanup needs no `delete` permission."""
+    return {"apiVersion": "v1", "kind": "Service", "metadata": owned_by(pod, name, **annotations), "spec": spec}
 
 
 def owned_by(pod: KubeObject, name: str, **annotations: str) -> KubeObject:
-    """The metadata of an object that is garbage-collected with that probe pod."""
+    """Build the metadata of an object that is garbage-collected with a probe pod."""
     metadata = pod["metadata"]
     return {
         "name": name,
@@ -406,13 +386,12 @@ def owned_by(pod: KubeObject, name: str, **annotations: str) -> KubeObject:
     }
 
 
-def _listening(
+def _start_region(
     cluster: Cluster, mesh: Mesh, probe_set: ProbeSet, within: timedelta
 ) -> list[tuple[ProbePod, _Listening | str]]:
-    """The region's pods with their listeners, or what each is still waiting for."""
     pods = [pod for pod in probe_set.pods if pod.region == cluster.region]
-    life = min(datetime.fromisoformat(probe_set.expires) - datetime.now(UTC), LIFE)
-    return start_in(cluster, mesh, pods, probe_set.run, within, partial(_start_listeners, life=life))
+    ttl = min(datetime.fromisoformat(probe_set.expires) - datetime.now(UTC), LIFE)
+    return start_in(cluster, mesh, pods, probe_set.run, within, partial(_start_listeners, life=ttl))
 
 
 def start_in(
@@ -423,37 +402,33 @@ def start_in(
     within: timedelta,
     start: Callable[[Cluster, ProbePod], T],
 ) -> list[tuple[ProbePod, T | str]]:
-    """Start something in each pod as soon as it runs.
+    """Call `start` for each pod as soon as it is ready and has an address.
 
-    Args:
-        cluster: where the pods are.
-        mesh: all clusters.
-        pods: those that were created, of one namespace. Their addresses are not known yet.
-        run: value of their run label.
-        within: how long they may take until they run.
-        start: what to do with each, once it has its address.
-
-    Returns:
-        What came of it for each pod, or in words what it is still waiting for.
+    The pods share one namespace and the run label `run`. Returns each pod with the result of `start`, or with a string:
+    the error, or the pod's state if it was not ready after `within`.
     """
     waiting = {pod.name: pod for pod in pods}
     if not waiting:
         return []
-    states = dict.fromkeys(waiting, PodState("not seen by the API yet"))
+    states = dict.fromkeys(waiting, PodState("the API does not list the pod yet"))
     starting: list[tuple[ProbePod, Future[T]]] = []
     selector = f"{OWNED}=true,{RUN}={run}"
 
-    def begin(pod: ProbePod) -> Future[T]:
-        return mesh.submit(cluster.region, lambda there: start(there, pod))
+    def submit(pod: ProbePod) -> Future[T]:
+        return mesh.submit(cluster.region, lambda client: start(client, pod))
 
-    for kind, found in cluster.watch(_pods_path(pods[0].namespace), within=within, labelSelector=selector):
-        name = found["metadata"]["name"]
+    for kind, resource in cluster.watch(_pods_path(pods[0].namespace), within=within, labelSelector=selector):
+        name = resource["metadata"]["name"]
         if name in waiting:
-            state = PodState("deleted by somebody else", final=True) if kind == "DELETED" else pod_state(found)
+            state = (
+                PodState("the pod was deleted by another client", final=True)
+                if kind == "DELETED"
+                else pod_state(resource)
+            )
             states[name] = state
             if state.address is not None:
                 pod = replace(waiting.pop(name), address=state.address)
-                starting.append((pod, begin(pod)))
+                starting.append((pod, submit(pod)))
         if all(states[name].final for name in waiting):
             break
     outcomes: list[tuple[ProbePod, T | str]] = [(pod, states[name].text) for name, pod in waiting.items()]
@@ -477,25 +452,25 @@ def _start_listeners(cluster: Cluster, pod: ProbePod, *, life: timedelta) -> _Li
         "lifetime": life.total_seconds(),
     }
     run = run_agent(cluster, pod.namespace, pod.name, [operation], within=LISTEN_WITHIN)
-    answer = run.operations[0]
-    if "error" in answer:
-        raise ProbeError(f"{pod.identity}: {answer['error']}")
-    ports = {kind: bound[0] for kind, bound in answer["ports"].items()}
+    result = run.operations[0]
+    if "error" in result:
+        raise ProbeError(f"{pod.identity}: {result['error']}")
+    ports = {kind: bound[0] for kind, bound in result["ports"].items()}
     return _Listening(replace(pod, tcp_port=ports["tcp"], udp_port=ports["udp"], sink_port=ports["sink"]), run.retries)
 
 
 @dataclass(frozen=True)
 class PodState:
-    """How far a pod has come. `address` is there once it runs; `final` says that waiting does not help."""
+    """A pod's startup state. `address` is set once it is ready; `final` means that it never will be."""
 
     text: str
     final: bool = False
     address: IPv4Address | None = None
 
 
-def pod_state(found: KubeObject) -> PodState:
-    """How far this pod has come, in the words of its status."""
-    status = found.get("status", {})
+def pod_state(resource: KubeObject) -> PodState:
+    """Summarize a Pod's status."""
+    status = resource.get("status", {})
     phase = status.get("phase", "Pending")
     containers = status.get("containerStatuses") or []
     unscheduled = [
@@ -510,22 +485,22 @@ def pod_state(found: KubeObject) -> PodState:
         if kind != "running"
     ]
     if phase == "Running" and containers and all(container.get("ready") for container in containers):
-        address = ipv4_of(found)
-        return PodState("ready", address=address) if address else PodState("it runs, but has no IPv4 address yet")
+        address = ipv4_of(resource)
+        return PodState("ready", address=address) if address else PodState("the pod has no IPv4 address yet")
     if phase in ("Failed", "Succeeded"):
-        told = "; ".join(reasons) or status.get("message") or status.get("reason") or "no reason given"
-        return PodState(f"it has ended ({phase}): {told}", final=True)
-    return PodState(f"it is {phase}" + (f": {'; '.join(reasons)}" if reasons else ""))
+        reason = "; ".join(reasons) or status.get("message") or status.get("reason") or "no reason given"
+        return PodState(f"the pod terminated ({phase}): {reason}", final=True)
+    return PodState(f"the pod is {phase}" + (f": {'; '.join(reasons)}" if reasons else ""))
 
 
-def is_ready(found: KubeObject) -> bool:
-    """Whether a pod, or a node, is Ready."""
-    conditions = found.get("status", {}).get("conditions") or ()
-    return any(each["type"] == "Ready" and each["status"] == "True" for each in conditions)
+def is_ready(resource: KubeObject) -> bool:
+    """Return whether a Pod or Node is Ready."""
+    conditions = resource.get("status", {}).get("conditions") or ()
+    return any(condition["type"] == "Ready" and condition["status"] == "True" for condition in conditions)
 
 
 def ipv4_of(pod: KubeObject) -> IPv4Address | None:
-    """The pod's first IPv4 address."""
+    """Return the pod's first IPv4 address."""
     status = pod.get("status", {})
     for text in [*(item.get("ip") for item in status.get("podIPs") or []), status.get("podIP")]:
         if text and ":" not in text:
@@ -542,5 +517,5 @@ def _pod_path(namespace: str, name: str) -> str:
 
 
 def pod_path(pod: ProbePod) -> str:
-    """Where the API has that pod."""
+    """Return the pod's API path."""
     return _pod_path(pod.namespace, pod.name)

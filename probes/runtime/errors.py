@@ -3,9 +3,9 @@
 from kube.errors import ProbeError
 
 
-class MissingPermissions(ProbeError):  # noqa: N818 - a state of the cluster, told by name
-    """The cluster does not allow what the probes need. The message names every missing rule."""
+class MissingPermissions(ProbeError):  # noqa: N818
+    """RBAC denies permissions that the probes need. The message lists them."""
 
 
 class AgentCrashed(ProbeError):  # noqa: N818
-    """The agent ended without a result. The message holds the end of its standard error."""
+    """The agent exited without a result. The message includes the end of its stderr."""

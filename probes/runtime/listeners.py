@@ -1,4 +1,4 @@
-"""Doors: listeners that a probe pod opens for a while on any ports, and that remember who came."""
+"""Start temporary TCP, UDP and SCTP listeners in a probe pod that record the probes they receive."""
 
 from __future__ import annotations
 
@@ -20,18 +20,12 @@ def open_doors(
     life: timedelta,
     within: timedelta,
 ) -> tuple[tuple[str, int], ...]:
-    """Open doors; those that are open, by protocol ("TCP") and port.
+    """Listen on `ports`, keyed by "tcp", "udp" or "sctp"; return those that were bound, as in ("TCP", 26257).
 
-    Args:
-        cluster: the pod's.
-        pod: whose doors they are; they answer with its identity.
-        name: what they are asked by for what they have seen.
-        ports: to open, by protocol as the agent calls it ("tcp", "udp", "sctp").
-        life: after so long they close by themselves.
-        within: how long opening them may take.
+    The agent's daemon is named "POD-NAME" and exits after `ttl`.
 
     Raises:
-        ProbeError: the agent could not be asked, or there is no listener for TCP although some were asked for.
+        ProbeError: the agent failed, or none of the requested TCP ports could be bound.
     """
     operation: Operation = {
         "op": "listen_ports",
@@ -41,9 +35,9 @@ def open_doors(
         **{protocol: list(numbers) for protocol, numbers in ports.items()},
         "lifetime": life.total_seconds(),
     }
-    answer = run_agent(cluster, pod.namespace, pod.name, [operation], within=within).operations[0]
-    if "error" in answer:
-        raise ProbeError(f"{pod.identity}: {answer['error']}")
-    if ports.get("tcp") and not answer["ports"]["tcp"]:
-        raise ProbeError(f"{pod.identity}: no listener could be started: {next(iter(answer['failed'].values()), '')}")
-    return tuple((protocol.upper(), port) for protocol in ports for port in answer["ports"][protocol])
+    result = run_agent(cluster, pod.namespace, pod.name, [operation], within=within).operations[0]
+    if "error" in result:
+        raise ProbeError(f"{pod.identity}: {result['error']}")
+    if ports.get("tcp") and not result["ports"]["tcp"]:
+        raise ProbeError(f"{pod.identity}: no listener could be started: {next(iter(result['failed'].values()), '')}")
+    return tuple((protocol.upper(), port) for protocol in ports for port in result["ports"][protocol])

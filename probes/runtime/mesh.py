@@ -1,4 +1,4 @@
-"""All clusters of an environment at once."""
+"""Hold the Kubernetes clients of all regions and run tasks against them concurrently."""
 
 from __future__ import annotations
 
@@ -18,14 +18,12 @@ R = TypeVar("R")
 
 
 class Mesh:
-    """Live access to the clusters of a fleet, for one process. Connections are opened when first needed.
+    """One process's clients for the clusters of a fleet. Connections are opened lazily.
 
     Attributes:
-        fleet: the environment.
-        run_id: the run that everything made through this mesh belongs to.
-        networks: what the cloud says of the regional networks, as far as anybody asks it.
-        sweep_width: how many ports are tried between database pods besides those that are always: "none", "sample" or
-            "all".
+        run_id: the run that owns the objects created through this mesh.
+        networks: fetches the cloud's VPC facts on demand.
+        sweep_width: the extent of the port scan between database pods: "none", "sample" or "all".
     """
 
     sweep_width = "sample"
@@ -44,11 +42,11 @@ class Mesh:
 
     @property
     def retries(self) -> int:
-        """How often a request or an exec had to be made again, in all clusters, by this process."""
+        """The number of retried requests and execs in all clusters."""
         return sum(cluster.retries for cluster in self._clusters.values())
 
     def cluster(self, region: str) -> Cluster:
-        """That region's cluster.
+        """Return the client for a region.
 
         Raises:
             KeyError: the fleet has no such region.
@@ -59,21 +57,21 @@ class Mesh:
                 self._clusters[region] = Cluster(self.fleet.cluster(region))
             return self._clusters[region]
 
-    def submit(self, region: str, work: Callable[[Cluster], R]) -> Future[R]:
-        """Do the work at that region's cluster, in the background."""
-        return self._pools[region].submit(lambda: work(self.cluster(region)))
+    def submit(self, region: str, task: Callable[[Cluster], R]) -> Future[R]:
+        """Run a task in the region's thread pool."""
+        return self._pools[region].submit(lambda: task(self.cluster(region)))
 
     def each(
-        self, items: Iterable[T], region: Callable[[T], str], work: Callable[[Cluster, T], R]
+        self, items: Iterable[T], region: Callable[[T], str], task: Callable[[Cluster, T], R]
     ) -> list[tuple[T, R | ProbeError]]:
-        """Do the work for every item at its region's cluster, all clusters at once, a few items of each.
+        """Run a task for each item in its region's thread pool; return (item, result) in input order.
 
-        What fails with a ProbeError has that error in place of its result; anything else is a bug and is raised.
+        A ProbeError is returned as the item's result. Other exceptions are bugs and propagate.
         """
 
         def attempt(item: T) -> R | ProbeError:
             try:
-                return work(self.cluster(region(item)), item)
+                return task(self.cluster(region(item)), item)
             except ProbeError as error:
                 return error
 
@@ -82,9 +80,9 @@ class Mesh:
         ]
         return [(item, future.result()) for item, future in futures]
 
-    def each_region(self, work: Callable[[Cluster], R]) -> list[tuple[str, R | ProbeError]]:
-        """Do the work once per cluster, all at once."""
-        return self.each(self.regions, lambda region: region, lambda cluster, _region: work(cluster))
+    def each_region(self, task: Callable[[Cluster], R]) -> list[tuple[str, R | ProbeError]]:
+        """Run a task once per cluster, as `each` does."""
+        return self.each(self.regions, lambda region: region, lambda cluster, _region: task(cluster))
 
     @cached_property
     def _pools(self) -> dict[str, ThreadPoolExecutor]:

@@ -36,11 +36,12 @@ CALICO_POLICY_RESOURCES = (
     "tiers",
 )
 TIERED = "tier."
-"""Begins the names of further rights: to a policy in its tier. Calico's API server, from 3.29 on, shows the policies of
-those tiers alone that one may get, and in which one has such a right to the kind."""
+"""Prefix of Calico's per-tier pseudo-resources. Since 3.29, its API server lists a policy only if the client can `get`
+the tier and has access to the pseudo-resource.
+"""
 
 CALICO_NAMESPACES = ("calico-system", "kube-system")
-"""Where calico-node runs: the operator's place first, the plain manifest's second."""
+"""The namespace of calico-node in an operator installation and in a manifest installation."""
 
 CALICO_WORKLOADS = (
     ("daemonsets", "calico-node"),
@@ -61,10 +62,10 @@ CILIUM_DEPLOYMENTS = ("cilium-operator", "clustermesh-apiserver")
 CNI_GROUPS = {Cni.CALICO_BGP: CALICO_GROUPS, Cni.CILIUM_CLUSTERMESH: (CILIUM_GROUP,), Cni.NATIVE: ()}
 
 CONTROL_PLANES = {Cni.CALICO_BGP: "calico-typha", Cni.CILIUM_CLUSTERMESH: "clustermesh-apiserver"}
-"""The Deployment by which a cluster's control plane has its part in the mesh."""
+"""The Deployment that connects a cluster's CNI control plane to the mesh."""
 
 BUILT_IN_POLICIES = (("networking.k8s.io", "networkpolicies"), ("policy.networking.k8s.io", "clusternetworkpolicies"))
-"""Kubernetes' own kinds of policy, which the CNI's engine enforces; few clusters have the second one."""
+"""The Kubernetes policy resources, which the CNI enforces. Few clusters serve the second."""
 
 ADMIN_POLICIES = ("adminnetworkpolicies", "baselineadminnetworkpolicies")
 """Kinds that are only listed: one that applies to the database makes the verdicts on its policy inconclusive."""
@@ -74,14 +75,14 @@ POLICIES = {
     Cni.CILIUM_CLUSTERMESH: ("ciliumclusterwidenetworkpolicies", "ciliumnetworkpolicies"),
     Cni.NATIVE: (),
 }
-"""The kinds of the CNI that are offered to the API once more as a dry run."""
+"""The CNI's policy resources that are resubmitted as a server-side dry run."""
 
 STAGED_POLICIES = {
     Cni.CALICO_BGP: ("stagedglobalnetworkpolicies", "stagednetworkpolicies"),
     Cni.CILIUM_CLUSTERMESH: (),
     Cni.NATIVE: (),
 }
-"""Those that are not enforced yet, and are offered too."""
+"""Staged (unenforced) policy resources, which the dry run includes."""
 
 POD_SELECTING = (
     ("", "services"),
@@ -103,15 +104,14 @@ TIMER_ACCOUNT = "outage-timer"
 
 @dataclass(frozen=True)
 class Rule:
-    """One thing the probes must be allowed to do.
+    """One RBAC permission.
 
     Attributes:
-        verb: the API verb.
-        group: the API group, "" for core.
-        resource: the plural, with its subresource ("pods/exec").
-        namespace: where it is needed; None for the whole cluster.
-        purpose: what cannot be done without it, for the error message.
-        name: the only object that it is needed for; None for all.
+        group: the API group; "" for core.
+        resource: the plural, with any subresource ("pods/exec").
+        namespace: None for cluster scope.
+        purpose: completes "needed ..." in messages.
+        name: the resource name that it is restricted to, if any.
     """
 
     verb: str
@@ -122,11 +122,10 @@ class Rule:
     name: str | None = None
 
     def __str__(self) -> str:
-        """The rule as `kubectl auth can-i` would be asked."""
         kind = f"{self.resource}.{self.group}" if self.group else self.resource
-        what = f"{kind}/{self.name}" if self.name else kind
-        where = f"in namespace {self.namespace}" if self.namespace else "at the cluster scope"
-        return f"{self.verb} {what} {where}"
+        target = f"{kind}/{self.name}" if self.name else kind
+        scope = f"in namespace {self.namespace}" if self.namespace else "at the cluster scope"
+        return f"{self.verb} {target} {scope}"
 
 
 @dataclass(frozen=True)
@@ -147,7 +146,7 @@ class Role:
 def roles(
     fleet: Fleet, region: str, calico_namespace: str = CALICO_NAMESPACES[0], *, policy_dry_run: bool = False
 ) -> tuple[Role, ...]:
-    """The roles that the fleet's CNI and capabilities need in one region's cluster.
+    """Return the roles that the fleet's CNI and capabilities need in one region's cluster.
 
     Args:
         fleet: its clusters are not contacted.
@@ -156,13 +155,13 @@ def roles(
         policy_dry_run: include `update` on all policies, because RBAC cannot allow only a dry run.
     """
     cni, enabled = fleet.plan.cni, fleet.effective_capabilities
-    agents = calico_namespace if cni is Cni.CALICO_BGP else CILIUM_NAMESPACE
+    cni_namespace = calico_namespace if cni is Cni.CALICO_BGP else CILIUM_NAMESPACE
     database = database_of(fleet.plan).namespace(region)
     needed = [
         Role("verifier", cluster_rules(cni)),
         Role("dns-reader", dns_rules()),
         Role("prober", probe_rules(fleet.probe_namespace)),
-        Role("agent-reader", agent_rules(cni, agents)),
+        Role("agent-reader", agent_rules(cni, cni_namespace)),
         *_policy_roles(fleet, dry_run=policy_dry_run),
     ]
     if Capability.FEDERATION in enabled:
@@ -173,7 +172,7 @@ def roles(
         needed.append(Role("workload-reader", workload_rules(database) + workload_cluster_rules()))
         needed.append(Role("database-certificates", certificate_rules(database)))
     if Capability.DISRUPTION in enabled:
-        needed += _disruption_roles(fleet, agents, database)
+        needed += _disruption_roles(fleet, cni_namespace, database)
     return tuple(needed)
 
 
@@ -192,8 +191,8 @@ def _policy_roles(fleet: Fleet, *, dry_run: bool) -> Iterator[Role]:
         yield Role("policy-dry-run", policy_admission_rules(fleet.plan.cni), required=False)
 
 
-def _disruption_roles(fleet: Fleet, agents: str, database: str) -> Iterator[Role]:
-    rules = disruption_rules(fleet.plan.cni, agents) + dns_disruption_rules()
+def _disruption_roles(fleet: Fleet, cni_namespace: str, database: str) -> Iterator[Role]:
+    rules = disruption_rules(fleet.plan.cni, cni_namespace) + dns_disruption_rules()
     if Capability.DATABASE_PODS in fleet.capabilities:
         rules += database_disruption_rules(database)
     yield Role("disruptor", rules)
@@ -207,15 +206,13 @@ def _disruption_roles(fleet: Fleet, agents: str, database: str) -> Iterator[Role
 
 
 def cluster_rules(cni: Cni) -> tuple[Rule, ...]:
-    """What is read in the whole cluster."""
+    """Return the cluster-scoped permissions of every run."""
     inventory = tuple(
         Rule("list", "", resource, None, "for the inventory of nodes, pods and services")
         for resource in ("nodes", "pods", "services")
     )
-    namespaces = (Rule("get", "", "namespaces", None, "to see whether the probe namespace exists"),)
-    review = (
-        Rule("create", "authorization.k8s.io", "selfsubjectaccessreviews", None, "to find missing rights at the start"),
-    )
+    namespaces = (Rule("get", "", "namespaces", None, "to check whether the probe namespace exists"),)
+    review = (Rule("create", "authorization.k8s.io", "selfsubjectaccessreviews", None, "for the RBAC preflight check"),)
     return inventory + namespaces + _OBJECTS[cni] + review
 
 
@@ -226,13 +223,11 @@ _OBJECTS = {
             for group in CALICO_GROUPS
             for resource in CALICO_RESOURCES
         ),
-        Rule("list", OPERATOR_GROUP, "tigerastatuses", None, "for the operator's word on Calico's health"),
-        Rule(
-            "create", "authorization.k8s.io", "subjectaccessreviews", None, "to ask what other clusters' account may do"
-        ),
+        Rule("list", OPERATOR_GROUP, "tigerastatuses", None, "to read Calico's status from the Tigera operator"),
+        Rule("create", "authorization.k8s.io", "subjectaccessreviews", None, "to audit remote clusters' permissions"),
     ),
     Cni.CILIUM_CLUSTERMESH: tuple(
-        Rule("list", CILIUM_GROUP, resource, None, "for the nodes' blocks, and the addresses in use of them")
+        Rule("list", CILIUM_GROUP, resource, None, "to read the nodes' pod CIDRs and allocated addresses")
         for resource in CILIUM_RESOURCES
     ),
     Cni.NATIVE: (),
@@ -240,17 +235,17 @@ _OBJECTS = {
 
 
 def dns_rules() -> tuple[Rule, ...]:
-    """What is read of the cluster's DNS."""
-    purpose = "to see where DNS sends questions about other clusters"
+    """Return the permissions to read the CoreDNS configuration and logs."""
+    purpose = "to read how CoreDNS forwards queries for other clusters"
     return (
         *(Rule("get", "", "configmaps", DNS_NAMESPACE, purpose, name) for name in (COREDNS_CONFIG, COREDNS_CUSTOM)),
-        Rule("get", "", "pods/log", DNS_NAMESPACE, "to read whether DNS servers refused their configuration"),
+        Rule("get", "", "pods/log", DNS_NAMESPACE, "to detect CoreDNS configuration errors"),
     )
 
 
 def dns_disruption_rules() -> tuple[Rule, ...]:
-    """What `--allow-disruption` needs besides, of the cluster's DNS."""
-    purpose = "to take a cluster's DNS away for a moment (--allow-disruption)"
+    """Return the permissions to restart and scale CoreDNS."""
+    purpose = "to scale CoreDNS to zero temporarily (--allow-disruption)"
     return (
         Rule("delete", "", "pods", DNS_NAMESPACE, "to restart a DNS server (--allow-disruption)"),
         *(
@@ -261,100 +256,77 @@ def dns_disruption_rules() -> tuple[Rule, ...]:
 
 
 def database_rules(namespace: str) -> tuple[Rule, ...]:
-    """What is asked in database pods.
-
-    Args:
-        namespace: where they run.
-    """
-    return _exec_rules(namespace, "to see by which names database pods know themselves and each other")
+    """Return the permissions to exec into the database pods."""
+    return _exec_rules(namespace, "to check hostnames and name resolution in database pods")
 
 
 def workload_rules(namespace: str) -> tuple[Rule, ...]:
-    """What is read of the objects that the database consists of, in its namespace.
-
-    Args:
-        namespace: where its pods run.
-    """
+    """Return the permissions to read the database's workload objects."""
     return (
-        Rule("list", "apps", "statefulsets", namespace, "to see what the database's pods run, and whether all do"),
-        Rule("list", "", "persistentvolumeclaims", namespace, "to see whether the database's volumes are bound"),
-        Rule("list", "policy", "poddisruptionbudgets", namespace, "to see how many database pods may go at a time"),
-        Rule("list", RBAC_GROUP, "rolebindings", namespace, "to see whether they name the namespace in use"),
+        Rule("list", "apps", "statefulsets", namespace, "to read the database's pod template and rollout status"),
+        Rule("list", "", "persistentvolumeclaims", namespace, "to check whether the database's volumes are bound"),
+        Rule("list", "policy", "poddisruptionbudgets", namespace, "to read the database's disruption budget"),
+        Rule("list", RBAC_GROUP, "rolebindings", namespace, "to check the namespace of their subjects"),
     )
 
 
 def workload_cluster_rules() -> tuple[Rule, ...]:
-    """What is read for the database in the whole cluster."""
+    """Return the permissions to read the cluster-scoped objects that the database uses."""
     return (
-        Rule("list", "storage.k8s.io", "storageclasses", None, "to see where volumes come from by default"),
-        Rule("list", RBAC_GROUP, "clusterrolebindings", None, "to see those that name the database's account"),
+        Rule("list", "storage.k8s.io", "storageclasses", None, "to find the default StorageClass"),
+        Rule("list", RBAC_GROUP, "clusterrolebindings", None, "to find bindings of the database's ServiceAccount"),
     )
 
 
 def certificate_rules(namespace: str) -> tuple[Rule, ...]:
-    """What is read to judge certificates and keys. Who may list Secrets sees all that is in them: no lesser right does.
-
-    Args:
-        namespace: where the database's pods run.
-    """
-    purpose = "to read the database's certificates, and to search its namespace for the authority's key"
+    """Return the permission to list the database's Secrets. It exposes their contents; RBAC has nothing narrower."""
+    purpose = "to read the database's certificates, and to search its namespace for the CA key"
     return (Rule("list", "", "secrets", namespace, purpose),)
 
 
 def database_disruption_rules(namespace: str) -> tuple[Rule, ...]:
-    """What `--allow-disruption` needs besides, of the database."""
-    scale = "to take a region's database pods away and bring them back (--allow-disruption)"
+    """Return the permissions to restart and scale the database."""
+    scale = "to scale a region's database to zero and back (--allow-disruption)"
     return (
         Rule("delete", "", "pods", namespace, "to recreate a database pod (--allow-disruption)"),
-        Rule("watch", "", "pods", namespace, "to see when and how a database pod ends (--allow-disruption)"),
-        Rule("get", "", "pods/log", namespace, "to keep what they said when they do not recover (--allow-disruption)"),
+        Rule("watch", "", "pods", namespace, "to observe database pod termination (--allow-disruption)"),
+        Rule("get", "", "pods/log", namespace, "to save the logs of pods that do not recover (--allow-disruption)"),
         *(Rule(verb, "apps", "statefulsets/scale", namespace, scale) for verb in ("get", "update")),
     )
 
 
 def policy_rules(cni: Cni, namespace: str) -> tuple[Rule, ...]:
-    """What is read of network policy, in the whole cluster, and done where pods that wear the roles' labels are.
-
-    Args:
-        cni: whose kinds of policy.
-        namespace: of those pods.
-    """
+    """Return the permissions to read all network policies and to relabel the test pods in `namespace`."""
     purpose = "to read network policy"
     calico = cni is Cni.CALICO_BGP
-    own = product(CNI_GROUPS[cni], CALICO_POLICY_RESOURCES if calico else CILIUM_POLICY_RESOURCES)
+    cni_resources = product(CNI_GROUPS[cni], CALICO_POLICY_RESOURCES if calico else CILIUM_POLICY_RESOURCES)
     return (
         *(Rule("list", group, resource, None, purpose) for group, resource in BUILT_IN_POLICIES),
         *(Rule("list", "policy.networking.k8s.io", resource, None, purpose) for resource in ADMIN_POLICIES),
-        *(Rule("list", group, resource, None, purpose) for group, resource in own),
+        *(Rule("list", group, resource, None, purpose) for group, resource in cni_resources),
         *(_tier_rules(CALICO_POLICY_RESOURCES, "list", purpose) if calico else ()),
         *((Rule("get", CALICO_GROUPS[1], "tiers", None, purpose),) if calico else ()),
         *(
-            Rule("list", "", resource, None, "to see which labels policy gets from namespaces and accounts")
+            Rule("list", "", resource, None, "to read the Namespace and ServiceAccount labels that policies select")
             for resource in ("namespaces", "serviceaccounts")
         ),
-        Rule("patch", "", "pods", namespace, "to give a probe pod the labels of the database while it runs"),
+        Rule("patch", "", "pods", namespace, "to add the database's labels to a running probe pod"),
     )
 
 
 def policy_entrance_rules(namespace: str) -> tuple[Rule, ...]:
-    """What it takes to go around policy by node ports. Without it that is not tried.
-
-    Args:
-        namespace: of the pods that they lead to; with them, the cluster removes the Services.
-    """
-    return (
-        Rule("create", "", "services", namespace, "to try node ports that lead to pods with the database's labels"),
-    )
+    """Return the permission for the NodePort bypass test. Its Services are garbage-collected with the test pods."""
+    return (Rule("create", "", "services", namespace, "to test whether a NodePort bypasses network policy"),)
 
 
 def policy_admission_rules(cni: Cni) -> tuple[Rule, ...]:
-    """What a dry run needs, which is what a real change needs. Without it, that part is not judged."""
+    """Return the permissions for a dry run of policy updates, which also allow real updates."""
     kinds = (*POLICIES[cni], *STAGED_POLICIES[cni])
-    return _on_policies(cni, kinds, ("update",), "to offer policies to the API once more, as dry runs")
+    return _on_policies(cni, kinds, ("update",), "to validate policies with a server-side dry run")
 
 
 def policy_disruption_rules(namespace: str) -> tuple[Rule, ...]:
-    """What NET-POL-017 needs, in the namespace of the test pods. A NetworkPolicy selects pods of its namespace only."""
+    """Return the permissions for NET-POL-017. A NetworkPolicy cannot affect pods outside the test pods' namespace."""
     purpose = "for a temporary policy that selects one test pod (--allow-disruption)"
     return tuple(
         Rule(verb, "networking.k8s.io", "networkpolicies", namespace, purpose) for verb in ("create", "delete")
@@ -362,27 +334,26 @@ def policy_disruption_rules(namespace: str) -> tuple[Rule, ...]:
 
 
 def selector_rules(namespace: str) -> tuple[Rule, ...]:
-    """What is read in a namespace before pods with the labels of a policy role are created there."""
+    """Return the permissions to find objects that would select a test pod."""
     purpose = "to make sure that nothing selects a test pod by its labels"
     return tuple(Rule("list", group, resource, namespace, purpose) for group, resource in POD_SELECTING)
 
 
-def _on_policies(cni: Cni, own: tuple[str, ...], verbs: tuple[str, ...], purpose: str) -> tuple[Rule, ...]:
-    kinds = [*BUILT_IN_POLICIES, *((group, kind) for group in CNI_GROUPS[cni] for kind in own)]
+def _on_policies(cni: Cni, cni_resources: tuple[str, ...], verbs: tuple[str, ...], purpose: str) -> tuple[Rule, ...]:
+    kinds = [*BUILT_IN_POLICIES, *((group, kind) for group in CNI_GROUPS[cni] for kind in cni_resources)]
     rules = [Rule(verb, group, kind, None, purpose) for group, kind in kinds for verb in verbs]
     if cni is Cni.CALICO_BGP:
-        rules += (rule for verb in verbs for rule in _tier_rules(own, verb, purpose))
+        rules += (rule for verb in verbs for rule in _tier_rules(cni_resources, verb, purpose))
     return tuple(rules)
 
 
 def _tier_rules(kinds: tuple[str, ...], verb: str, purpose: str) -> tuple[Rule, ...]:
-    """The rights to policies in whichever tier, for those of the kinds that are policies."""
     policies = (kind for kind in kinds if kind.endswith("policies"))
     return tuple(Rule(verb, CALICO_GROUPS[1], f"{TIERED}{kind}", None, purpose) for kind in policies)
 
 
 def probe_rules(namespace: str) -> tuple[Rule, ...]:
-    """What is done in the probe namespace: probe pods come, run the agent and go. To list them is a right already."""
+    """Return the permissions to manage probe pods and exec into them. `cluster_rules` already grants `list`."""
     pods = tuple(
         Rule(verb, "", "pods", namespace, "to start, watch and remove probe pods")
         for verb in ("create", "delete", "get", "watch")
@@ -391,53 +362,43 @@ def probe_rules(namespace: str) -> tuple[Rule, ...]:
 
 
 def spanning_service_rules(cni: Cni, namespace: str) -> tuple[Rule, ...]:
-    """What it takes to judge services that span clusters. Without it they are not judged.
-
-    Args:
-        cni: Cilium's agents know the backends, Calico's are in the API.
-        namespace: of the probe pods behind a service of ours.
-    """
-    purpose = "to try whether a service that spans clusters reaches all of them"
-    ours = tuple(Rule(verb, "", "services", namespace, purpose) for verb in ("create", "delete"))
+    """Return the permissions to test global Services. Calico's backends are read from the API, Cilium's from agents."""
+    purpose = "to test that a global Service reaches backends in every cluster"
+    services = tuple(Rule(verb, "", "services", namespace, purpose) for verb in ("create", "delete"))
     if cni is not Cni.CALICO_BGP:
-        return ours
-    return (*ours, Rule("list", "discovery.k8s.io", "endpointslices", None, "to see who is behind federated services"))
+        return services
+    return (*services, Rule("list", "discovery.k8s.io", "endpointslices", None, "to read federated Service backends"))
 
 
 def agent_rules(cni: Cni, namespace: str) -> tuple[Rule, ...]:
-    """What is done where the CNI's agents run.
-
-    Args:
-        cni: which agents.
-        namespace: where they run.
-    """
+    """Return the permissions to inspect the CNI's components in their namespace."""
     if cni is Cni.NATIVE:
         return ()
     if cni is Cni.CALICO_BGP:
         return (
-            *_exec_rules(namespace, "to read BGP sessions, routes and address sets in calico-node"),
+            *_exec_rules(namespace, "to read BGP sessions, routes and IP sets in calico-node"),
             *(
-                Rule("get", "apps", kind, namespace, "to see whether Calico is complete", name)
+                Rule("get", "apps", kind, namespace, "to read Calico's rollout status", name)
                 for kind, name in CALICO_WORKLOADS
             ),
-            Rule("get", "", "pods/log", namespace, "to read what Typha says of remote clusters"),
+            Rule("get", "", "pods/log", namespace, "to read remote cluster status from Typha's log"),
         )
     workloads = (("daemonsets", CILIUM_DAEMON_SET), *(("deployments", name) for name in CILIUM_DEPLOYMENTS))
     return (
         Rule("get", "", "configmaps", namespace, "to read Cilium's settings", CILIUM_CONFIG),
-        *(Rule("get", "apps", kind, namespace, "to see whether Cilium is complete", name) for kind, name in workloads),
-        *_exec_rules(namespace, "to ask the agents in the cilium pods, and the stores of other clusters from there"),
+        *(Rule("get", "apps", kind, namespace, "to read Cilium's rollout status", name) for kind, name in workloads),
+        *_exec_rules(namespace, "to query the Cilium agents and, from their pods, remote kvstores"),
     )
 
 
 def disruption_rules(cni: Cni, namespace: str) -> tuple[Rule, ...]:
-    """What `--allow-disruption` needs besides, where the CNI's agents run."""
+    """Return the permissions to restart the CNI's agents and scale its control plane."""
     if cni is Cni.NATIVE:
         return ()
-    purpose = "to take the mesh's control plane away for a moment (--allow-disruption)"
+    purpose = "to scale the mesh control plane to zero temporarily (--allow-disruption)"
     return (
         Rule("delete", "", "pods", namespace, "to restart the routing agent of a node (--allow-disruption)"),
-        Rule("watch", "", "pods", namespace, "to see when it has ended (--allow-disruption)"),
+        Rule("watch", "", "pods", namespace, "to observe the routing agent's termination (--allow-disruption)"),
         *(
             Rule(verb, "apps", "deployments/scale", namespace, purpose, CONTROL_PLANES[cni])
             for verb in ("get", "update")
@@ -446,7 +407,7 @@ def disruption_rules(cni: Cni, namespace: str) -> tuple[Rule, ...]:
 
 
 def timer_rules(namespace: str) -> tuple[Rule, ...]:
-    """What `outages.timer` needs in the probe namespace."""
+    """Return the permissions for `outages.timer` in the probe namespace."""
     purpose = "for the Job that scales a workload back if the runner is lost (outages.timer)"
     return (
         *(Rule(verb, "batch", "jobs", namespace, purpose) for verb in ("create", "delete", "list")),
@@ -455,7 +416,7 @@ def timer_rules(namespace: str) -> tuple[Rule, ...]:
 
 
 def partition_rules(namespace: str) -> tuple[Rule, ...]:
-    """What `outages.partition_image` needs in the probe namespace."""
+    """Return the permissions for `outages.partition_image` in the probe namespace."""
     purpose = "to partition a region (outages.partition_image)"
     return (
         *(Rule(verb, "batch", "jobs", namespace, purpose) for verb in ("create", "delete", "list", "patch")),
@@ -464,15 +425,10 @@ def partition_rules(namespace: str) -> tuple[Rule, ...]:
 
 
 def drain_rules(namespace: str, node: str | None = None) -> tuple[Rule, ...]:
-    """What it takes to drain a node of probe pods. Without it that is not tried.
-
-    Args:
-        namespace: of the probe pods.
-        node: which node; None for any.
-    """
+    """Return the permissions to cordon a node (any, if None) and to evict the probe pods in `namespace`."""
     return (
-        # Kubernetes has no narrower right to cordon; a role may name the nodes.
-        Rule("patch", "", "nodes", None, "to cordon a node for a moment (--allow-disruption)", node),
+        # RBAC has no narrower permission for cordoning, but a role can restrict it to named nodes.
+        Rule("patch", "", "nodes", None, "to cordon a node temporarily (--allow-disruption)", node),
         Rule("create", "", "pods/eviction", namespace, "to evict a probe pod from a node (--allow-disruption)"),
     )
 

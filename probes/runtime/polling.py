@@ -1,4 +1,4 @@
-"""Looking again and again: what is seen in the end counts, whether or not it is what was waited for."""
+"""Poll until a condition holds or a timeout expires."""
 
 from __future__ import annotations
 
@@ -12,30 +12,25 @@ from tenacity.wait import wait_base
 T = TypeVar("T")
 
 LOOK_AGAIN = wait_incrementing(start=0.1, increment=0.05, max=0.5)
-"""Between two looks (s): little at first, since most changes are seen at once and have only to be confirmed."""
+"""Seconds between polls. Short at first, because most changes take effect immediately."""
 
 
 def poll(
-    ask: Callable[[], T],
+    fetch: Callable[[], T],
     *,
     until: Callable[[T], bool],
     within: timedelta,
     wait: wait_base | None = None,
     looks: int = 1,
 ) -> T:
-    """Ask again and again until the answer will do, or time is over; the last answer.
+    """Call `fetch` until its result satisfies `until` or `within` has elapsed; return the last result in both cases.
 
-    Args:
-        ask: gives an answer; what it raises ends this.
-        until: whether an answer will do.
-        within: for how long it is asked again.
-        wait: between two questions; `LOOK_AGAIN` if nothing else is said.
-        looks: so many answers are had at least before time can be over, however long one takes.
+    The timeout applies only after `min_attempts` calls. Exceptions propagate.
     """
     attempts = Retrying(
         wait=wait or LOOK_AGAIN,
         stop=stop_all(stop_after_delay(within.total_seconds()), stop_after_attempt(looks)),
-        retry=retry_if_result(lambda answer: not until(answer)),
+        retry=retry_if_result(lambda result: not until(result)),
         retry_error_callback=lambda state: state.outcome.result() if state.outcome else None,
     )
-    return attempts(ask)
+    return attempts(fetch)

@@ -1,4 +1,4 @@
-"""Asks every cluster, before anything is made in it, whether it allows what the probes need."""
+"""Verify API access and RBAC permissions in every cluster before a run creates anything."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
 
 
 def check(mesh: Mesh) -> None:
-    """Make sure that every cluster answers, allows every rule, and has the probe namespace or lets us make it.
+    """Verify that every cluster responds and grants the required permissions, and that test pods are safe to create.
 
     Raises:
-        MissingPermissions: naming, for each cluster, what is missing and what to do.
-        ProbeError: a cluster does not answer, its kubeconfig cannot be used, or a user's object would select our pods.
+        MissingPermissions: lists the missing permissions and the remedy for each cluster.
+        ProbeError: a cluster is unreachable, its kubeconfig is unusable, or a user's object would select a test pod.
     """
     problems = []
     for region, missing in mesh.each_region(lambda cluster: _missing(mesh, cluster)):
@@ -41,12 +41,13 @@ def check(mesh: Mesh) -> None:
             ]
     if problems:
         raise MissingPermissions("\n".join(problems))
-    if refusals := [str(error) for _, error in mesh.each_region(lambda each: _refuse_selected(mesh, each)) if error]:
-        raise ProbeError("\n".join(refusals))
+    results = mesh.each_region(lambda cluster: _refuse_selected(mesh, cluster))
+    if conflicts := [str(error) for _, error in results if error]:
+        raise ProbeError("\n".join(conflicts))
 
 
 def _remedy(mesh: Mesh, region: str) -> str:
-    """The command that grants what this run needs, adapted to where Calico runs if that can be read."""
+    """Return the command that grants this run's permissions."""
     command = f"meshproof rbac FILE --region {region}"
     if Capability.DISRUPTION in mesh.fleet.capabilities:
         command += " --disruption"
@@ -69,11 +70,13 @@ def _refuse_selected(mesh: Mesh, cluster: Cluster) -> None:
 
 def _missing(mesh: Mesh, cluster: Cluster) -> list[Rule]:
     namespace, cni = mesh.fleet.probe_namespace, mesh.fleet.plan.cni
-    first = cluster_rules(cni)  # finding the CNI's namespace needs `list pods`
-    missing = lacking(cluster, first)
-    agents = agents_namespace(cluster, cni, unlisted=any(rule.resource == "pods" for rule in missing))
-    required = (rule for role in roles(mesh.fleet, cluster.region, agents) if role.required for rule in role.rules)
-    missing += lacking(cluster, (rule for rule in required if rule not in first))
+    base_rules = cluster_rules(cni)  # finding the CNI's namespace needs `list pods`
+    missing = lacking(cluster, base_rules)
+    cni_namespace = agents_namespace(cluster, cni, unlisted=any(rule.resource == "pods" for rule in missing))
+    required = (
+        rule for role in roles(mesh.fleet, cluster.region, cni_namespace) if role.required for rule in role.rules
+    )
+    missing += lacking(cluster, (rule for rule in required if rule not in base_rules))
     if cni is Cni.CALICO_BGP:
         other_groups = set(CALICO_GROUPS) - {calico_group(cluster)}
         missing = [rule for rule in missing if rule.group not in other_groups]
@@ -84,14 +87,14 @@ def _missing(mesh: Mesh, cluster: Cluster) -> list[Rule]:
 
 
 def agents_namespace(cluster: Cluster, cni: Cni, *, unlisted: bool = False) -> str:
-    """Where the CNI's agents run; `unlisted` when pods cannot be listed, so that it cannot be seen. Raises ApiError."""
+    """Return the namespace of the CNI's agents; its default if `list pods` is denied. Raises ApiError."""
     if cni is not Cni.CALICO_BGP:
         return CILIUM_NAMESPACE
     return (None if unlisted else calico_namespace(cluster)) or "calico-system"
 
 
 def lacking(cluster: Cluster, rules: Iterable[Rule]) -> list[Rule]:
-    """Those of the rules that the cluster does not allow. Raises ProbeError when it does not tell."""
+    """Return the permissions that a SelfSubjectAccessReview denies. Raises ProbeError if a review fails."""
     return [rule for rule in rules if not _allowed(cluster, rule)]
 
 
@@ -114,7 +117,7 @@ def _allowed(cluster: Cluster, rule: Rule) -> bool:
     except ApiError as error:
         if error.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
             raise MissingPermissions(
-                "the verifier may not even ask what it may do "
+                "the verifier may not review its own permissions "
                 f"(create selfsubjectaccessreviews.authorization.k8s.io): {error.reason}"
             ) from error
         raise

@@ -13,12 +13,11 @@ from kube.labels import RUN as RUN
 
 @dataclass(frozen=True)
 class ProbePod:
-    """A probe pod. Its address and ports are known once its listeners run.
+    """A probe pod. Its address is None and its ports are 0 until its listeners have started.
 
     Attributes:
-        on_host: it uses the node's network: it stands for the node.
-        tcp_port: where its TCP listener is, 0 as long as it is not known; the others alike.
-        sink_port: where bulk transfers go.
+        on_host: it uses hostNetwork and represents the node.
+        sink_port: the TCP port for bulk transfers.
     """
 
     region: str
@@ -33,27 +32,27 @@ class ProbePod:
 
     @property
     def identity(self) -> str:
-        """What its listeners call themselves: unlike that of any other in the mesh."""
+        """The name that the pod's listeners reply with, unique in the mesh."""
         return f"{self.region}/{self.name}"
 
     @property
     def listener_name(self) -> str:
-        """What its listeners are addressed by inside their network namespace."""
+        """The name of the agent's listener daemon."""
         return self.name
 
     @property
     def ready(self) -> bool:
-        """Its listeners run."""
+        """Whether the listeners have started."""
         return self.address is not None and self.tcp_port > 0
 
     @property
     def control(self) -> tuple[str, int, str]:
-        """Its own TCP listener, as the agent's control probe knocks at it."""
+        """The (address, port, identity) of the pod's TCP listener, for the control probe."""
         return (str(self.address), self.tcp_port, self.identity)
 
     @property
     def endpoint(self) -> Endpoint:
-        """The place that it probes from. It must be ready."""
+        """The pod as a probe endpoint. Requires `ready`."""
         assert self.address is not None
         return Endpoint(self.region, self.node, self.node if self.on_host else self.name, self.address, self.on_host)
 
@@ -64,11 +63,11 @@ class ProbeSet:
 
     Attributes:
         run: value of the run label.
-        expires: when they end by themselves, RFC 3339.
-        pods: those that run; before `wait_ready`, those that were created.
+        expires: when the pods exit (RFC 3339).
+        pods: the ready pods; before `wait_ready`, the created ones.
         created_namespaces: regions whose probe namespace did not exist before.
         gaps: nodes that have no probe, and why.
-        retries: how often the instrument had to be tried again.
+        retries: the number of exec retries during startup.
     """
 
     run: str
@@ -80,17 +79,17 @@ class ProbeSet:
     retries: int = 0
 
     def on_pods(self) -> tuple[ProbePod, ...]:
-        """The probes in the pod network."""
+        """Return the probes in the pod network."""
         return tuple(pod for pod in self.pods if not pod.on_host)
 
     def on_hosts(self) -> tuple[ProbePod, ...]:
-        """The probes in the nodes' network."""
+        """Return the hostNetwork probes."""
         return tuple(pod for pod in self.pods if pod.on_host)
 
 
 def first_on_each_node(probe_set: ProbeSet) -> list[ProbePod]:
-    """One probe pod per node."""
-    found: dict[tuple[str, str], ProbePod] = {}
+    """Return one pod-network probe per node."""
+    by_node: dict[tuple[str, str], ProbePod] = {}
     for pod in probe_set.on_pods():
-        found.setdefault((pod.region, pod.node), pod)
-    return list(found.values())
+        by_node.setdefault((pod.region, pod.node), pod)
+    return list(by_node.values())

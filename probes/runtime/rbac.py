@@ -11,7 +11,7 @@ from probes.runtime.permissions import RBAC_GROUP, Role, Rule
 
 
 def probe_namespace(fleet: Fleet) -> dict[str, Any]:
-    """The probe Namespace, with the strictest Pod Security level that admits this fleet's pods."""
+    """Build the probe Namespace, with the strictest Pod Security level that admits this fleet's pods."""
     partitions = fleet.partition_image and Capability.DISRUPTION in fleet.capabilities
     privileged = partitions or Capability.NODE_PROBES in fleet.capabilities
     labels = {"pod-security.kubernetes.io/enforce": "privileged" if privileged else "restricted"}
@@ -19,13 +19,13 @@ def probe_namespace(fleet: Fleet) -> dict[str, Any]:
 
 
 def rbac_objects(fleet: Fleet, roles: Sequence[Role]) -> Iterator[dict[str, Any]]:
-    """The ServiceAccounts, then a Role or ClusterRole and its binding for each scope in which a role has rules."""
-    home = fleet.probe_namespace
+    """Yield the ServiceAccounts, then a Role or ClusterRole and its binding for each scope of each role."""
+    account_namespace = fleet.probe_namespace
     for account in dict.fromkeys(role.account for role in roles):
-        yield _object("ServiceAccount", account, home) | {"apiVersion": "v1"}
+        yield _object("ServiceAccount", account, account_namespace) | {"apiVersion": "v1"}
     for role in roles:
         # Installations with different probe namespaces must not replace each other's bindings.
-        name = f"meshproof-{role.name}" + ("" if home == "meshproof" else f"-{home}")
+        name = f"meshproof-{role.name}" + ("" if account_namespace == "meshproof" else f"-{account_namespace}")
         for namespace in dict.fromkeys(rule.namespace for rule in role.rules):
             kind = "Role" if namespace else "ClusterRole"
             rules = [rule for rule in role.rules if rule.namespace == namespace]
@@ -35,7 +35,7 @@ def rbac_objects(fleet: Fleet, roles: Sequence[Role]) -> Iterator[dict[str, Any]
             yield granted
             yield _object(f"{kind}Binding", name, namespace) | {
                 "roleRef": {"apiGroup": RBAC_GROUP, "kind": kind, "name": name},
-                "subjects": [{"kind": "ServiceAccount", "name": role.account, "namespace": home}],
+                "subjects": [{"kind": "ServiceAccount", "name": role.account, "namespace": account_namespace}],
             }
 
 

@@ -30,15 +30,15 @@ class PodSelectors:
     def refuse(self, labels: Mapping[str, str]) -> None:
         """Raise ProbeError if any of the objects would select a pod with these labels."""
         if selecting := [name for name, selector in self.selectors.items() if matches(selector, labels)]:
-            shown = ",".join(f"{key}={value}" for key, value in labels.items() if not key.startswith("meshproof/"))
+            label_text = ",".join(f"{key}={value}" for key, value in labels.items() if not key.startswith("meshproof/"))
             raise ProbeError(
                 f"{self.region}: {', '.join(selecting)} in namespace {self.namespace} would select a test pod with the "
-                f"labels {{{shown}}}; set probes.namespace and policy.namespace to a namespace of their own"
+                f"labels {{{label_text}}}; set probes.namespace and policy.namespace to a namespace of their own"
             )
 
 
 def pod_selectors(cluster: Cluster, namespace: str) -> PodSelectors:
-    """Read what selects pods in a namespace. Raises ApiError, also for a missing permission: unknown is not safe."""
+    """List the pod selectors in a namespace. Raises ApiError, also on 403: an unread selector might match."""
     selectors = {}
     for group, resource in POD_SELECTING:
         try:
@@ -47,10 +47,10 @@ def pod_selectors(cluster: Cluster, namespace: str) -> PodSelectors:
             if error.status != HTTPStatus.NOT_FOUND:
                 raise
             continue
-        for found in objects:
-            selector = found["spec"].get("selector")
+        for item in objects:
+            selector = item["spec"].get("selector")
             if not group:  # core kinds have a plain map, which selects nothing when it is empty
                 selector = {"matchLabels": selector} if selector else None
-            if selector is not None and OWNED not in (found["metadata"].get("labels") or {}):
-                selectors[f"{resource}/{found['metadata']['name']}"] = read_selector(selector)
+            if selector is not None and OWNED not in (item["metadata"].get("labels") or {}):
+                selectors[f"{resource}/{item['metadata']['name']}"] = read_selector(selector)
     return PodSelectors(cluster.region, namespace, selectors)

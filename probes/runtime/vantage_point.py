@@ -1,7 +1,6 @@
-"""Commands at places other than pods: on nodes, on routers, outside the regions.
+"""Run commands and the probe agent at vantage points outside pods: nodes, routers and external hosts.
 
-An outpost is a prefix that is put before the command: `nsenter` in the lab, `ssh` elsewhere, nothing for the runner
-itself. What is asked of pods over exec can be asked of an outpost too: the agent runs at the end of the prefix.
+A vantage point is reached through a command prefix: `nsenter` in the lab, `ssh` elsewhere, none for the runner.
 """
 
 from __future__ import annotations
@@ -27,44 +26,39 @@ from probes.runtime.agent_client import AgentRun, Operation, run_agent
 
 SSH = "ssh"
 SSH_FAILED = 255
-"""The exit code by which `ssh` says that it did not come to run anything."""
+"""The exit code of `ssh` for its own errors."""
 
 SYSTEM_FOLDERS = ("/usr/local/sbin", "/usr/sbin", "/sbin")
-"""Where programs for administrators are; the PATH of other users may lack them."""
+"""Appended to PATH, which may lack them for non-root users."""
 
 
-def outposts(fleet: Fleet, stand: Stand) -> tuple[Outpost, ...]:
-    """All outposts of that kind."""
-    return tuple(outpost for outpost in fleet.outposts if outpost.stand is stand)
+def outposts(fleet: Fleet, kind: Stand) -> tuple[Outpost, ...]:
+    """Return the vantage points of one kind."""
+    return tuple(vantage_point for vantage_point in fleet.outposts if vantage_point.stand is kind)
 
 
-def outpost(fleet: Fleet, stand: Stand, region: str = "", name: str | None = None) -> Outpost | None:
-    """The first outpost of that kind in that region, of that name where one is given; None when there is none."""
-    found = (each for each in outposts(fleet, stand) if each.region == region and name in (None, each.name))
-    return next(found, None)
+def outpost(fleet: Fleet, kind: Stand, region: str = "", name: str | None = None) -> Outpost | None:
+    """Return the first vantage point that matches the kind, the region and the name, if one is given."""
+    matches = (point for point in outposts(fleet, kind) if point.region == region and name in (None, point.name))
+    return next(matches, None)
 
 
-def run(outpost: Outpost, argv: list[str], *, stdin: bytes = b"", within: timedelta) -> Completed:
-    """Run a command there, without a shell, and wait for its end.
+def run(vantage_point: Outpost, argv: list[str], *, stdin: bytes = b"", within: timedelta) -> Completed:
+    """Run a command at a vantage point and wait for it to exit.
 
-    It gets no terminal, so that nothing on the way can stop to ask for a password. When the time is over, or the wait
-    is broken off, everything that was started here for it is ended.
-
-    Args:
-        outpost: where.
-        argv: the command and its arguments.
-        stdin: what it reads; its standard input ends behind that.
-        within: how long it may take, connecting included.
+    It has no terminal, so it cannot prompt for a password. A timeout or interrupt kills the local process group.
 
     Raises:
-        ExecFailed: the prefix is not to be found, `ssh` did not get through, or the output is incomplete.
-        DeadlineExceeded: it did not end in time.
+        ExecFailed: the prefix cannot be executed, `ssh` failed, or the output is incomplete.
+        DeadlineExceeded: it took longer than `within`, connecting included.
     """
-    return run_to_completion(outpost.name, argv, lambda command: _run(outpost, command, stdin=stdin, within=within))
+    return run_to_completion(
+        vantage_point.name, argv, lambda command: _run(vantage_point, command, stdin=stdin, within=within)
+    )
 
 
-def _run(outpost: Outpost, argv: list[str], *, stdin: bytes, within: timedelta) -> Completed:
-    command = command_line(outpost, argv)
+def _run(vantage_point: Outpost, argv: list[str], *, stdin: bytes, within: timedelta) -> Completed:
+    command = command_line(vantage_point, argv)
     path = os.pathsep.join((os.environ.get("PATH", os.defpath), *SYSTEM_FOLDERS))
     try:
         process = subprocess.Popen(
@@ -76,33 +70,30 @@ def _run(outpost: Outpost, argv: list[str], *, stdin: bytes, within: timedelta) 
             start_new_session=True,
         )
     except OSError as error:
-        raise ExecFailed(f"{outpost.name}: {command[0]} cannot be run: {error.strerror}") from error
+        raise ExecFailed(f"{vantage_point.name}: {command[0]} cannot be run: {error.strerror}") from error
     try:
         stdout, stderr = process.communicate(stdin, within.total_seconds())
     except subprocess.TimeoutExpired as error:
-        raise DeadlineExceeded(f"{outpost.name}: no end within {within.total_seconds():g} s") from error
+        raise DeadlineExceeded(
+            f"{vantage_point.name}: the command did not finish within {within.total_seconds():g} s"
+        ) from error
     finally:
         if process.returncode is None:
             with suppress(ProcessLookupError, PermissionError):  # macOS: EPERM if only zombies are left
                 os.killpg(process.pid, signal.SIGKILL)
             process.communicate()
-    if process.returncode == SSH_FAILED and uses_ssh(outpost):
-        said = stderr[-400:].decode("utf-8", "replace").strip()
-        raise ExecFailed(f"{outpost.name}: ssh did not get through: {said or 'it said nothing'}")
+    if process.returncode == SSH_FAILED and uses_ssh(vantage_point):
+        message = stderr[-400:].decode("utf-8", "replace").strip()
+        raise ExecFailed(f"{vantage_point.name}: ssh failed: {message or 'no error output'}")
     return Completed(process.returncode, stdout, stderr)
 
 
-def run_agent_at(outpost: Outpost, operations: list[Operation], *, within: timedelta) -> AgentRun:
-    """Run a plan there, as `probes.runtime.agent_client.run_agent` does in a pod.
+def run_agent_at(vantage_point: Outpost, operations: list[Operation], *, within: timedelta) -> AgentRun:
+    """Run agent operations at a vantage point, which needs python3. Raises as `run_agent`.
 
-    Probes leave from whatever address the place's routes choose, unless their batch has a "source".
-
-    Raises:
-        ExecFailed: the place could not be reached, again and again.
-        AgentCrashed: the agent ended without a result; no python3 is there, for example.
-        DeadlineExceeded: no result in time.
+    The host's routes select the source address unless a batch sets "source".
     """
-    return run_agent(_OneOutpost(outpost), "", outpost.name, operations, within=within)
+    return run_agent(_OneOutpost(vantage_point), "", vantage_point.name, operations, within=within)
 
 
 def connect_from_runner(targets: Iterable[tuple[str, int]], timeout: float) -> list[tuple[ProbeOutcome, str]]:
@@ -127,29 +118,25 @@ def connect_from_runner(targets: Iterable[tuple[str, int]], timeout: float) -> l
         return list(pool.map(connect, targets))
 
 
-def command_line(outpost: Outpost, argv: list[str]) -> list[str]:
-    """What to run here for `argv` to be run there.
-
-    `ssh` hands its words to a shell at the other end, so they are quoted once for each `ssh` in the prefix.
-    """
-    for _ in range(_shells(outpost)):
+def command_line(vantage_point: Outpost, argv: list[str]) -> list[str]:
+    """Return the local command line. Each `ssh` in the prefix adds a remote shell, and so one level of quoting."""
+    for _ in range(_shells(vantage_point)):
         argv = [shlex.join(argv)]
-    return [*outpost.command, *argv]
+    return [*vantage_point.command, *argv]
 
 
-def uses_ssh(outpost: Outpost) -> bool:
-    """Whether the way there is SSH."""
-    return _shells(outpost) > 0
+def uses_ssh(vantage_point: Outpost) -> bool:
+    """Return whether the vantage point is reached over SSH."""
+    return _shells(vantage_point) > 0
 
 
-def _shells(outpost: Outpost) -> int:
-    """How many shells will read the command before it is run."""
-    return sum(PurePath(word).name == SSH for word in outpost.command)
+def _shells(vantage_point: Outpost) -> int:
+    return sum(PurePath(argument).name == SSH for argument in vantage_point.command)
 
 
 @dataclass
 class _OneOutpost:
-    """An outpost in the place of a cluster: the agent's client asks it as it would ask a pod."""
+    """Adapts a vantage point to the executor interface of `run_agent`."""
 
     outpost: Outpost
     retries: int = 0
@@ -163,10 +150,7 @@ class _OneOutpost:
         within: timedelta,
         stdin: bytes = b"",
         container: str | None = None,
-        answer: Answer | None = None,
+        on_stdout: Answer | None = None,
     ) -> Completed:
-        """Run it there.
-
-        Nobody listens while it runs, so `answer` is never asked: an agent that wants to know the time is told none.
-        """
+        """Run the command. Output is not streamed, so `on_stdout` is ignored and the "clock" operation cannot work."""
         return run(self.outpost, command, stdin=stdin, within=within)

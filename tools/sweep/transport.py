@@ -96,7 +96,7 @@ class Transport:
                 (Cluster, "_send", self._http),
                 (Cluster, "watch", self._watch),
                 (Cluster, "_exec", self._exec),
-                (Cluster, "converse", self._exec),
+                (Cluster, "exec_persistent", self._exec),
                 (Cluster, "start", self._stream),
                 (vantage_point, "_run", self._outpost),
                 (ThreadPoolExecutor, "submit", self._submit),

@@ -1,4 +1,4 @@
-"""An API server that answers with what it saw of its client, and an HTTP and SOCKS5 proxy in front of it."""
+"""An API server that echoes the client's credentials, and an HTTP and SOCKS5 proxy in front of it."""
 
 import json
 import select
@@ -63,8 +63,11 @@ class Proxy(StreamRequestHandler):
     def handle(self):
         api = self.server.api
         api.proxied = self.socks5() if self.rfile.read(1) == b"\5" else self.connect()
-        with socket.create_connection(api.server_address, source_address=(self.source, 0)) as far, suppress(OSError):
-            other = {far: self.connection, self.connection: far}
+        with (
+            socket.create_connection(api.server_address, source_address=(self.source, 0)) as upstream,
+            suppress(OSError),
+        ):
+            other = {upstream: self.connection, self.connection: upstream}
             while data := (ready := select.select(list(other), [], [])[0][0]).recv(65536):
                 other[ready].sendall(data)
 

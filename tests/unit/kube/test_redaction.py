@@ -40,7 +40,7 @@ from storage.files import read_bytes
         "etcd {\n    credentials root canary\n}",
     ],
 )
-def test_credentials_are_recognised_by_syntax_also_in_nested_json(text):
+def test_masks_credentials_in_text_and_nested_json(text):
     assert "canary" not in redact(text)
     assert redact(redact(text)) == redact(text)
     nested = json.dumps({"document": json.dumps([text])})
@@ -57,12 +57,12 @@ def test_credentials_are_recognised_by_syntax_also_in_nested_json(text):
         '{"secret": "cockroachdb.node", "password": "/path", "matchLabels": {"token": "a"}}',
     ],
 )
-def test_labels_names_and_references_stay(text):
+def test_preserves_labels_names_and_references(text):
     register("cockroach")
     assert redact(text) == text
 
 
-def test_the_facts_of_healthy_meshes_stay(pytestconfig):
+def test_preserves_recorded_facts(pytestconfig):
     files = list(pytestconfig.rootpath.glob("tests/recordings/*/facts/*"))
     assert files
     assert [file for file in files if redact(text := read_bytes(file).decode()) != text] == []

@@ -1,4 +1,4 @@
-"""A kubeconfig works as it does with kubectl, for requests and for streams, or it is refused by name."""
+"""Requests and streams honour a kubeconfig as kubectl does, or name the unsupported setting."""
 
 import json
 import os
@@ -80,27 +80,27 @@ def by_kubectl(path, *flags):
 
 
 @pytest.mark.parametrize("name", [name for name, case in CASES.items() if "seen" in case])
-def test_the_server_sees_the_same_as_from_kubectl(kubeconfig, name):
+def test_credentials_match_kubectl(kubeconfig, name):
     path = kubeconfig(**CASES[name])
     with Transport(path, "east") as client:
         assert [by_request(client), by_stream(client), by_kubectl(path)] == [CASES[name]["seen"]] * 3
 
 
 @pytest.mark.parametrize("name", [name for name, case in CASES.items() if "refused" in case])
-def test_a_refusal_names_the_setting_and_no_secret(kubeconfig, name, capfd):
+def test_error_names_setting_without_secret(kubeconfig, name, capfd):
     with pytest.raises(KubeconfigError, match=CASES[name]["refused"]) as caught:
         Transport(kubeconfig(**CASES[name]), "east")
     assert "canary" not in "".join([*traceback.format_exception(caught.value), *capfd.readouterr()])
 
 
-def test_a_syntax_error_gives_the_line_without_quoting_it(tmp_path):
+def test_syntax_error_does_not_quote_line(tmp_path):
     (tmp_path / "config").write_text("users:\n- user: {token: canary: [}\n")
     with pytest.raises(KubeconfigError, match="line 2") as caught:
         Transport(str(tmp_path / "config"), "east")
     assert "canary" not in "".join(traceback.format_exception(caught.value))
 
 
-def test_the_files_of_the_kubeconfig_variable_are_merged(kubeconfig, tmp_path, monkeypatch):
+def test_merges_kubeconfig_files(kubeconfig, tmp_path, monkeypatch):
     (first := tmp_path / "first").mkdir()
     (first / "config").write_text("users: [{name: u, user: {tokenFile: token.txt}}]")
     (first / "token.txt").write_text("first")
@@ -116,7 +116,7 @@ def test_the_files_of_the_kubeconfig_variable_are_merged(kubeconfig, tmp_path, m
     assert default_kubeconfig() == str(Path.home() / ".kube/config")
 
 
-def test_a_whole_run_sends_the_token_of_a_file_and_never_shows_it(kubeconfig, tmp_path, pytestconfig):
+def test_run_sends_and_redacts_file_token(kubeconfig, tmp_path, pytestconfig):
     """Discovery case 2, against a server that echoes the Authorization header."""
     (tmp_path / "more").write_text(
         "contexts: [{name: us-east-1, context: {cluster: c, user: u}}, {name: us-east-2, context: {cluster: c}}]"
@@ -142,42 +142,42 @@ def test_redirects_are_not_followed(kubeconfig):
             client.open_stream("/moved", [], timeout=TIMEOUT)
 
 
-@pytest.mark.parametrize("ask", [by_request, by_stream])
+@pytest.mark.parametrize("send", [by_request, by_stream])
 class TestRequestsAndStreams:
     """Renewal is discovery case 5."""
 
     @pytest.mark.parametrize("proxy", ["", "http://$PROXY", "socks5://a:b@$PROXY"])
-    @pytest.mark.parametrize("wrong", [{"tls-server-name": "other.invalid"}, {"certificate-authority": ""}])
-    def test_the_server_is_verified(self, ask, kubeconfig, proxy, wrong):
+    @pytest.mark.parametrize("override", [{"tls-server-name": "other.invalid"}, {"certificate-authority": ""}])
+    def test_verifies_server_certificate(self, send, kubeconfig, proxy, override):
         path = kubeconfig(
-            {"server": "https://localhost:$PORT", "tls-server-name": "api.mesh.invalid", "proxy-url": proxy} | wrong
+            {"server": "https://localhost:$PORT", "tls-server-name": "api.mesh.invalid", "proxy-url": proxy} | override
         )
         with Transport(path, "east") as client, pytest.raises((SSLError, OSError), match="CERTIFICATE_VERIFY_FAILED"):
-            ask(client)
+            send(client)
 
-    def test_a_rotated_token_file_is_read_again(self, ask, kubeconfig, tmp_path):
+    def test_rereads_rotated_token_file(self, send, kubeconfig, tmp_path):
         with Transport(kubeconfig(user={"tokenFile": "token.txt"}), "east") as client:
             for content in ("second\n", ""):
                 (tmp_path / "token.txt").write_text(content)
-                assert ask(client) == {"authorization": ["Bearer second"]}
+                assert send(client) == {"authorization": ["Bearer second"]}
 
-    def test_a_plugin_runs_again_only_when_its_certificate_has_expired(self, ask, kubeconfig, key_pairs, plugin_prints):
+    def test_reruns_plugin_only_after_expiry(self, send, kubeconfig, key_pairs, plugin_prints):
         def issue(name, year):
             pair, expires = key_pairs[name], f"{year}-01-01T00:00:00Z"
             plugin_prints(clientCertificateData=pair.certificate, clientKeyData=pair.key, expirationTimestamp=expires)
 
         issue("first", 2000)
         with Transport(kubeconfig(user=PLUGIN), "east") as client:
-            assert ask(client) == {"certificate": "first"}
+            assert send(client) == {"certificate": "first"}
             for name in ("second", "first"):
                 issue(name, 2999)
-                assert ask(client) == {"certificate": "second"}
+                assert send(client) == {"certificate": "second"}
 
-    def test_a_plugin_runs_again_after_a_401(self, ask, kubeconfig, plugin_prints):
+    def test_reruns_plugin_after_401(self, send, kubeconfig, plugin_prints):
         plugin_prints(token="revoked")
         with Transport(kubeconfig(user=PLUGIN), "east") as client:
             plugin_prints(token="second")
-            assert ask(client) == {"authorization": ["Bearer second"]}
+            assert send(client) == {"authorization": ["Bearer second"]}
 
 
 @pytest.mark.parametrize(

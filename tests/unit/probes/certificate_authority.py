@@ -1,4 +1,4 @@
-"""An authority for tests, and what it signs."""
+"""A CA that issues certificates for tests."""
 
 from datetime import UTC, datetime, timedelta
 from ipaddress import IPv4Address
@@ -28,7 +28,7 @@ class CertificateAuthority:
         return private_pem(self.key)
 
     def issue(self, common_name, *, names=("localhost",), days=365):
-        """A certificate for serving and for being a client, with its key."""
+        """Issue a key and a certificate for server and client authentication."""
         key = ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
         usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]

@@ -1,8 +1,4 @@
-"""Doubles of a pod and of an API server.
-
-In the double of a pod the agent runs as it does in a real one, started by the same boot code, but on this machine's
-loopback. The double of an API server speaks HTTP and WebSocket on loopback.
-"""
+"""Test doubles: a pod that runs the real agent locally, an API server on loopback, and an in-memory cluster."""
 
 import asyncio
 import json
@@ -27,7 +23,7 @@ WITHIN = timedelta(seconds=10)
 
 
 class LocalPod:
-    """Runs commands as processes of this machine; `prefix` goes before each of them."""
+    """Runs commands as local processes, behind `prefix`."""
 
     def __init__(self, *prefix: str) -> None:
         self.prefix = prefix
@@ -37,14 +33,14 @@ class LocalPod:
     def exec(self, namespace, pod, command, *, within, stdin=b"", container=None):
         self.execs += 1
         argv = [*self.prefix, sys.executable if command[0] == "python3" else command[0], *command[1:]]
-        done = subprocess.run(argv, input=stdin, capture_output=True, timeout=within.total_seconds())
-        return Completed(done.returncode, done.stdout, done.stderr)
+        result = subprocess.run(argv, input=stdin, capture_output=True, timeout=within.total_seconds())
+        return Completed(result.returncode, result.stdout, result.stderr)
 
     def run(self, *operations, within=WITHIN, control=None):
         return run_agent(self, "meshproof", "pod", list(operations), within=within, control=control)
 
     def probe(self, kind, *targets, within=WITHIN, **options):
-        """One batch; its rows as dictionaries."""
+        """Run one batch and return its rows as dictionaries."""
         options = {"timeout": 2.0, **options}
         run = self.run({"op": "probe", "batches": [{"kind": kind, "targets": list(targets), **options}]}, within=within)
         return rows(run.operations[0]["batches"][0])
@@ -54,7 +50,7 @@ def rows(batch):
     columns = {
         name: column["values"] * batch["count"]
         if column["index"] is None
-        else [column["values"][place] for place in column["index"]]
+        else [column["values"][index] for index in column["index"]]
         for name, column in batch["columns"].items()
     }
     columns["rtt_us"] = batch["rtt_us"]
@@ -73,7 +69,7 @@ def make_pod():
 
 @pytest.fixture
 def listeners(pod):
-    """A pod's listeners on loopback, on ports that were free; stopped at the end."""
+    """The agent's listeners on free loopback ports."""
     name = f"test-{secrets.token_hex(6)}"
     operation = {
         "op": "listen",
@@ -91,12 +87,12 @@ def listeners(pod):
 
 
 class ApiDouble:
-    """Serves `objects` by path; `behave` plays the command of an exec: an async function of the socket and stdin."""
+    """Serves `objects` by path. Each exec calls the coroutine `behave` with its WebSocket."""
 
     def __init__(self, protocols=("v5.channel.k8s.io", "v4.channel.k8s.io")):
         self.protocols = protocols
         self.objects = {}
-        self.answers = {}  # path -> list of (status, body) to give first
+        self.responses = {}  # path -> queued (status, body), served before `objects`
         self.requests = []
         self.execs = []
         self.exec_status = 101
@@ -106,8 +102,8 @@ class ApiDouble:
 
     async def rest(self, request):
         self.requests.append((request.method, request.path))
-        if self.answers.get(request.path):
-            status, body = self.answers[request.path].pop(0)
+        if self.responses.get(request.path):
+            status, body = self.responses[request.path].pop(0)
             return web.json_response(body, status=status)
         found = self.objects.get(request.path)
         if found is None:
@@ -121,7 +117,7 @@ class ApiDouble:
             names = " ".join(self.containers)
             message = f"a container name must be specified for pod probe, choose one of: [{names}]"
             return web.json_response({"kind": "Status", "message": message}, status=400)
-        self.asked_for = request.query.get("container")
+        self.exec_container = request.query.get("container")
         if self.exec_status != 101:
             return web.json_response({"kind": "Status", "message": "exec is not possible"}, status=self.exec_status)
         socket = web.WebSocketResponse(protocols=self.protocols)
@@ -160,7 +156,7 @@ class ApiDouble:
         self.thread.join()
 
     def handle(self, folder, region="us-east-1"):
-        """A kubeconfig for it."""
+        """Write a kubeconfig for this server and return its handle."""
         config = {
             "apiVersion": "v1",
             "kind": "Config",
@@ -174,7 +170,6 @@ class ApiDouble:
 
 
 async def read_stdin(socket, size):
-    """That many bytes of standard input."""
     data = b""
     while len(data) < size:
         message = await socket.receive(timeout=5)
@@ -194,7 +189,7 @@ def exit_status(code):
 
 
 def finish(code, stdout=b"", stderr=b"", frame=1 << 20):
-    """A command that says this and ends."""
+    """Return an exec handler that writes this output and exits."""
 
     async def behave(socket):
         for channel, data in ((1, stdout), (2, stderr)):
@@ -214,12 +209,11 @@ ApiDouble.read_stdin = staticmethod(read_stdin)
 
 @pytest.fixture
 def make_api():
-    """The class, with what plays a command: `ApiDouble.finish` and `ApiDouble.read_stdin`."""
     return ApiDouble
 
 
 class RecordedCluster:
-    """A cluster whose lists are given; execs go to a double of a pod, or to `told` by pod name: words or a function."""
+    """Serves `collections` by path. An exec runs locally unless its pod has a canned text, function or exception."""
 
     def __init__(self, region, collections=None, told=None, groups=("crd.projectcalico.org",)):
         self.region = region
@@ -246,21 +240,21 @@ class RecordedCluster:
 
     def items(self, path, **query):
         found = self.get(path)
-        wanted = dict(term.split("=") for term in query.get("labelSelector", "").split(",") if term)
+        labels = dict(term.split("=") for term in query.get("labelSelector", "").split(",") if term)
         node = query.get("fieldSelector", "").partition("spec.nodeName=")[2]
         return [
             item
             for item in found
-            if wanted.items() <= (item["metadata"].get("labels") or {}).items()
+            if labels.items() <= (item["metadata"].get("labels") or {}).items()
             and (not node or item["spec"].get("nodeName") == node)
         ]
 
     def create(self, path, body):
         if path.endswith("selfsubjectaccessreviews"):
-            asked = body["spec"]["resourceAttributes"]
-            subresource = f"/{asked['subresource']}" if "subresource" in asked else ""
-            question = (asked["verb"], asked["resource"] + subresource)
-            denied = question in self.denied or (*question, asked.get("namespace")) in self.denied_in
+            attributes = body["spec"]["resourceAttributes"]
+            subresource = f"/{attributes['subresource']}" if "subresource" in attributes else ""
+            permission = (attributes["verb"], attributes["resource"] + subresource)
+            denied = permission in self.denied or (*permission, attributes.get("namespace")) in self.denied_in
             return {"status": {"allowed": not denied}}
         self.created.append((path, body))
         if path.endswith("/services"):
@@ -280,11 +274,11 @@ class RecordedCluster:
             yield "ADDED", item
 
     def exec(self, namespace, pod, command, *, within, stdin=b"", container=None):
-        told = self.told.get(pod)
-        if isinstance(told, Exception):
-            raise told
-        if told is not None:
-            return Completed(0, (told(command) if callable(told) else told).encode(), b"")
+        output = self.told.get(pod)
+        if isinstance(output, Exception):
+            raise output
+        if output is not None:
+            return Completed(0, (output(command) if callable(output) else output).encode(), b"")
         return self.local.exec(namespace, pod, command, within=within, stdin=stdin)
 
     def close(self):

@@ -1,7 +1,4 @@
-"""A server that speaks as much of PostgreSQL's protocol as a login takes, on loopback.
-
-It is written from the protocol's description and shares nothing with the agent, which is tested against it.
-"""
+"""A loopback server for the startup phase of the PostgreSQL protocol, independent of the agent's implementation."""
 
 import base64
 import hashlib
@@ -17,20 +14,20 @@ SSL_REQUEST = struct.pack("!ii", 8, 80877103)
 
 
 class PgServer:
-    """Answers logins until it is closed.
+    """Handles logins until it is closed.
 
     Args:
-        context: of TLS; without one it speaks none.
-        asks: "cert", "trust", "password", "md5" or "scram".
-        password: of every user.
-        plain: logins without TLS are let in, too.
+        context: the TLS context; None declines TLS.
+        method: "cert", "trust", "password", "md5" or "scram".
+        password: the password of every user.
+        plain: also accept logins without TLS.
     """
 
-    def __init__(self, context=None, asks="trust", password="secret", plain=False):
-        self.context, self.asks, self.password, self.plain = context, asks, password, plain
+    def __init__(self, context=None, method="trust", password="secret", plain=False):
+        self.context, self.method, self.password, self.plain = context, method, password, plain
         self.startups = []
         self.refusal = ("28000", "no entry for this host, no encryption")
-        self.afterwards = None
+        self.error_after_auth = None
         self.listener = socket.create_server(("127.0.0.1", 0))
         self.port = self.listener.getsockname()[1]
         self.thread = threading.Thread(target=self.serve, daemon=True)
@@ -62,8 +59,10 @@ class PgServer:
             secured = True
             first = exactly(connection, 8)
         size, _version = struct.unpack("!ii", first)
-        words = exactly(connection, size - 8).split(b"\0")
-        startup = {name.decode(): value.decode() for name, value in zip(words[::2], words[1::2], strict=False) if name}
+        fields = exactly(connection, size - 8).split(b"\0")
+        startup = {
+            name.decode(): value.decode() for name, value in zip(fields[::2], fields[1::2], strict=False) if name
+        }
         self.startups.append(startup)
         if not secured and not self.plain:
             self.refuse(connection, *self.refusal)
@@ -71,8 +70,8 @@ class PgServer:
             self.refuse(connection, "28P01", f'password authentication failed for user "{startup["user"]}"')
         else:
             tell(connection, b"R", struct.pack("!i", 0))
-            if self.afterwards:
-                self.refuse(connection, *self.afterwards)
+            if self.error_after_auth:
+                self.refuse(connection, *self.error_after_auth)
             else:
                 tell(connection, b"S", b"server_version\x0018\0")
                 tell(connection, b"Z", b"I")
@@ -80,14 +79,14 @@ class PgServer:
             connection.close()
 
     def authenticate(self, connection, startup):
-        if self.asks == "trust":
+        if self.method == "trust":
             return True
-        if self.asks == "cert":
+        if self.method == "cert":
             return bool(connection.getpeercert())
-        if self.asks == "password":
+        if self.method == "password":
             tell(connection, b"R", struct.pack("!i", 3))
             return heard(connection) == self.password.encode() + b"\0"
-        if self.asks == "md5":
+        if self.method == "md5":
             tell(connection, b"R", struct.pack("!i", 5) + b"salt")
             inner = hashlib.md5((self.password + startup["user"]).encode()).hexdigest()
             return heard(connection) == b"md5" + hashlib.md5(inner.encode() + b"salt").hexdigest().encode() + b"\0"
@@ -115,15 +114,15 @@ class PgServer:
         tell(connection, b"E", f"SFATAL\0C{code}\0M{message}\0\0".encode())
 
 
-def server_context(own, trusted=None, required=False):
-    """A server's TLS with a credential (certificate and key files' texts), verifying clients by the trusted one."""
+def server_context(credential, trusted=None, required=False):
+    """Build a server TLS context that verifies clients against the `trusted` CA (PEM)."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    memory = os.memfd_create("own")
+    memfd = os.memfd_create("server")
     try:
-        os.write(memory, (own.certificate + own.key).encode())
-        context.load_cert_chain(f"/proc/self/fd/{memory}")
+        os.write(memfd, (credential.certificate + credential.key).encode())
+        context.load_cert_chain(f"/proc/self/fd/{memfd}")
     finally:
-        os.close(memory)
+        os.close(memfd)
     if trusted:
         context.load_verify_locations(cadata=trusted)
         context.verify_mode = ssl.CERT_REQUIRED if required else ssl.CERT_OPTIONAL
@@ -133,10 +132,10 @@ def server_context(own, trusted=None, required=False):
 def exactly(connection, size):
     data = b""
     while len(data) < size:
-        more = connection.recv(size - len(data))
-        if not more:
+        chunk = connection.recv(size - len(data))
+        if not chunk:
             raise EOFError
-        data += more
+        data += chunk
     return data
 
 

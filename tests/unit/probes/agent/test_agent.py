@@ -1,4 +1,4 @@
-"""What the agent says about what it meets, tried on loopback and in namespaces of its own."""
+"""The agent's probes and listeners, on loopback and in network namespaces."""
 
 import ast
 import secrets
@@ -22,45 +22,45 @@ from probes.runtime.agent_client import BOOT
 LISTEN = "0A"  # as /proc/net/tcp writes the state
 
 
-def test_an_open_tcp_port_says_who_answered_and_whom_it_saw(pod, listeners):
+def test_tcp_reports_peer_and_rtt(pod, listeners):
     (row,) = pod.probe("tcp", ["127.0.0.1", listeners["tcp"], "east/alpha"])
     assert (row["outcome"], row["peer"], row["sends"]) == ("open", "127.0.0.1", 1)
     assert row["rtt_us"] > 0
 
 
-def test_udp_is_echoed_with_identity_and_source(pod, listeners):
+def test_udp_reports_peer(pod, listeners):
     (row,) = pod.probe("udp", ["127.0.0.1", listeners["udp"], "east/alpha"], tries=3)
     assert (row["outcome"], row["peer"]) == ("open", "127.0.0.1")
 
 
 @pytest.mark.parametrize("kind", ["tcp", "udp"])
-def test_another_one_answering_is_not_the_target_answering(pod, listeners, kind):
+def test_wrong_identity_is_dropped(pod, listeners, kind):
     (row,) = pod.probe(kind, ["127.0.0.1", listeners[kind], "west/beta"], timeout=0.2)
     assert row["outcome"] == "dropped"
     assert "east/alpha answered instead" in row["detail"]
 
 
 @pytest.mark.parametrize("kind", ["tcp", "udp"])
-def test_a_closed_port_is_refused_by_the_target_itself(pod, kind):
-    (row,) = pod.probe(kind, ["127.0.0.1", free_port(kind), "nobody"], tries=2)
+def test_closed_port_is_refused(pod, kind):
+    (row,) = pod.probe(kind, ["127.0.0.1", free_port(kind), "unused"], tries=2)
     assert row["outcome"] == "refused"
 
 
-def test_a_silent_udp_port_is_dropped_after_all_tries(pod):
+def test_silent_udp_port_is_dropped(pod):
     with bound(socket.SOCK_DGRAM) as port:
-        (row,) = pod.probe("udp", ["127.0.0.1", port, "nobody"], tries=3, timeout=0.3)
+        (row,) = pod.probe("udp", ["127.0.0.1", port, "unused"], tries=3, timeout=0.3)
     assert (row["outcome"], row["sends"]) == ("dropped", 3)
     assert "3 tries" in row["detail"]
 
 
-def test_a_connection_that_stays_silent_proves_nothing(pod):
+def test_silent_connection_is_inconclusive(pod):
     with bound(socket.SOCK_STREAM) as port:
-        (row,) = pod.probe("tcp", ["127.0.0.1", port, "nobody"], timeout=0.2)
+        (row,) = pod.probe("tcp", ["127.0.0.1", port, "unused"], timeout=0.2)
     assert row["outcome"] == "inconclusive"
-    assert "said nothing" in row["detail"]
+    assert "received no data" in row["detail"]
 
 
-def test_hundreds_of_probes_are_in_flight_at_once(pod, listeners):
+def test_concurrent_probes(pod, listeners):
     result = pod.probe("tcp", *[["127.0.0.1", listeners["tcp"], "east/alpha"]] * 1000, window=300)
     assert {row["outcome"] for row in result} == {"open"}
 
@@ -71,48 +71,48 @@ def test_probes_leave_no_connections_behind(pod, listeners):
     assert {state for _, local, _, state, *_ in sockets if local.endswith(f":{listeners['tcp']:04X}")} == {LISTEN}
 
 
-def test_what_is_unfinished_at_the_deadline_is_inconclusive(pod):
+def test_deadline_makes_probes_inconclusive(pod):
     with bound(socket.SOCK_DGRAM) as port:
         (row,) = pod.probe("udp", ["127.0.0.1", port, "x"], timeout=60, within=timedelta(seconds=0.2))
     assert row["outcome"] == "inconclusive"
     assert "deadline" in row["detail"]
 
 
-def test_patience_ends_a_batch_that_gets_no_answer(pod):
+def test_max_failures_aborts_batch(pod):
     with bound(socket.SOCK_DGRAM) as port:
         result = pod.probe("udp", *[["127.0.0.1", port, "x"]] * 5, timeout=0.05, window=1, max_failures=2)
     assert [row["outcome"] for row in result] == ["dropped"] * 2 + ["inconclusive"] * 3
 
 
-def test_icmp_tells_the_ttl_or_why_it_may_not(pod):
+def test_icmp_reports_ttl_or_socket_error(pod):
     (row,) = pod.probe("icmp", ["127.0.0.1", 0, ""], tries=2)
     assert (row["outcome"], row["ttl"]) == ("open", 64) or "icmp socket" in row["detail"]
 
 
-def test_an_agent_whose_own_listener_answers_is_to_be_believed(pod, listeners):
+def test_control_probe_passes(pod, listeners):
     run = pod.run(control=("127.0.0.1", listeners["tcp"], "east/alpha"))
     assert run.control_failure == ""
 
 
-def test_an_agent_whose_own_listener_is_gone_is_not(pod):
+def test_control_probe_fails_without_listener(pod):
     run = pod.run(control=("127.0.0.1", free_port("tcp"), "east/alpha"))
-    assert "own listener: refused" in run.control_failure
+    assert "local listener: refused" in run.control_failure
 
 
-def test_listeners_count_who_knocked(pod, listeners):
+def test_listeners_count_clients(pod, listeners):
     pod.probe("tcp", *[["127.0.0.1", listeners["tcp"], "east/alpha"]] * 3)
     seen = pod.run({"op": "counters", "name": listeners["name"]}).operations[0]["seen"]
     assert seen["tcp"] == {"127.0.0.1": 3}
     assert seen["udp"] == {}
 
 
-def test_listening_twice_keeps_the_first_listeners(pod, listeners):
-    again = pod.run(listeners["operation"]).operations[0]
-    assert again["started"] is False
-    assert again["ports"]["tcp"] == [listeners["tcp"]]
+def test_listen_is_idempotent(pod, listeners):
+    state = pod.run(listeners["operation"]).operations[0]
+    assert state["started"] is False
+    assert state["ports"]["tcp"] == [listeners["tcp"]]
 
 
-def test_a_taken_port_is_replaced_by_a_free_one(pod, listeners):
+def test_port_in_use_is_replaced(pod, listeners):
     operation = {**listeners["operation"], "name": listeners["name"] + "-2", "tcp": [listeners["tcp"]]}
     try:
         state = pod.run(operation).operations[0]
@@ -121,7 +121,7 @@ def test_a_taken_port_is_replaced_by_a_free_one(pod, listeners):
         pod.run({"op": "stop", "name": operation["name"]})
 
 
-def test_an_address_that_is_not_ours_cannot_be_listened_on(pod):
+def test_listen_rejects_nonlocal_address(pod):
     operation = {
         "op": "listen",
         "name": secrets.token_hex(4),
@@ -133,14 +133,14 @@ def test_an_address_that_is_not_ours_cannot_be_listened_on(pod):
     assert "listen:" in pod.run(operation).operations[0]["error"]
 
 
-def test_stopped_listeners_refuse_at_once(pod, listeners):
+def test_stop_closes_listeners(pod, listeners):
     operation = {**listeners["operation"], "name": listeners["name"] + "-2"}
     port = pod.run(operation).operations[0]["ports"]["tcp"][0]
     pod.run({"op": "stop", "name": operation["name"]})
     wait_until_refused(port)
 
 
-def test_listeners_end_by_themselves(pod):
+def test_listeners_expire(pod):
     operation = {
         "op": "listen",
         "name": secrets.token_hex(4),
@@ -152,22 +152,22 @@ def test_listeners_end_by_themselves(pod):
     wait_until_refused(pod.run(operation).operations[0]["ports"]["tcp"][0])
 
 
-def test_an_operation_that_fails_leaves_the_others_alone(pod):
+def test_failed_operation_does_not_stop_others(pod):
     run = pod.run({"op": "stop", "name": "not-there"}, {"op": "kernel"})
     assert "stop:" in run.operations[0]["error"]
     assert run.operations[1]["links"]
 
 
-def test_a_bulk_transfer_is_told_by_the_receiving_side(pod, listeners):
+def test_transfer_reports_received_bytes(pod, listeners):
     target = ["127.0.0.1", listeners["sink"], "east/alpha"]
     operation = {"op": "transfer", "target": target, "bytes": 1 << 20, "seconds": 5, "rounds": 4}
     rounds = pod.run(operation).operations[0]["rounds"]
     assert 2 <= len(rounds) <= 4
-    assert {done["bytes"] for done in rounds} == {1 << 20}
-    assert all(done["seconds"] > 0 for done in rounds)
+    assert {result["bytes"] for result in rounds} == {1 << 20}
+    assert all(result["seconds"] > 0 for result in rounds)
 
 
-def test_one_line_is_read_from_a_host_outside(pod):
+def test_line_probe(pod):
     def serve(server):
         connection, peer = server.accept()
         connection.sendall(peer[0].encode() + b"\n")
@@ -185,7 +185,7 @@ def dns_reply(query, code=0, address="172.20.0.1"):
 
 
 @pytest.mark.parametrize(("code", "expected"), [(0, "NOERROR 172.20.0.1"), (3, "NXDOMAIN"), (2, "SERVFAIL")])
-def test_dns_over_udp_tells_code_and_addresses(pod, code, expected):
+def test_dns_over_udp(pod, code, expected):
     def serve(server):
         query, peer = server.recvfrom(512)
         server.sendto(dns_reply(query, code), peer)
@@ -195,7 +195,7 @@ def test_dns_over_udp_tells_code_and_addresses(pod, code, expected):
     assert (row["outcome"], row["answer"]) == ("open", expected)
 
 
-def test_dns_over_tcp_reads_an_answer_that_comes_in_pieces(pod):
+def test_dns_over_tcp_reassembles_response(pod):
     def serve(server):
         connection, _ = server.accept()
         query = connection.recv(512)[2:]
@@ -210,16 +210,16 @@ def test_dns_over_tcp_reads_an_answer_that_comes_in_pieces(pod):
     assert (row["outcome"], row["answer"]) == ("open", "NOERROR 172.20.0.1")
 
 
-# --- what only a network namespace of its own can show --------------------------------------------------------------
+# --- network namespaces ---
 
 NAMESPACE = ["unshare", "-Urn"]
 
 
 @pytest.fixture
 def in_namespace(make_pod):
-    """A pod in a new network namespace, after some commands."""
+    """Return a factory for pods in a new network namespace, given setup commands."""
     if subprocess.run([*NAMESPACE, "true"], capture_output=True).returncode:
-        pytest.skip("this host lets an ordinary user make no network namespace")
+        pytest.skip("unprivileged network namespaces are unavailable")
     return lambda *setup: make_pod(*NAMESPACE, "sh", "-ec", "; ".join(["ip link set lo up", *setup, 'exec "$@"']), "sh")
 
 
@@ -227,49 +227,49 @@ def in_namespace(make_pod):
     ("rule", "outcome", "detail"),
     [
         ("drop", "dropped", "no answer"),
-        ("reject with icmpx admin-prohibited", "prohibited", "administratively prohibited, says 127.0.0.1"),
-        ("reject with icmpx host-unreachable", "prohibited", "host unreachable, says 127.0.0.1"),
+        ("reject with icmpx admin-prohibited", "prohibited", "administratively prohibited from 127.0.0.1"),
+        ("reject with icmpx host-unreachable", "prohibited", "host unreachable from 127.0.0.1"),
     ],
 )
 @pytest.mark.parametrize("kind", ["tcp", "udp"])
-def test_a_packet_filter_is_told_by_what_it_does(in_namespace, kind, rule, outcome, detail):
-    filtering = f"table inet t {{ chain i {{ type filter hook input priority 0; {kind} dport 9 {rule}; }}; }}"
-    pod = in_namespace(f"echo '{filtering}' | nft -f -")
+def test_classifies_filter_action(in_namespace, kind, rule, outcome, detail):
+    ruleset = f"table inet t {{ chain i {{ type filter hook input priority 0; {kind} dport 9 {rule}; }}; }}"
+    pod = in_namespace(f"echo '{ruleset}' | nft -f -")
     (row,) = pod.probe(kind, ["127.0.0.1", 9, "x"], timeout=0.3)
     assert row["outcome"] == outcome
     assert detail in row["detail"]
 
 
-def test_errors_are_told_apart_when_many_come_at_once(in_namespace):
+def test_attributes_concurrent_icmp_errors(in_namespace):
     rule = "udp dport 1-200 reject with icmpx admin-prohibited"
-    filtering = f"table inet t {{ chain i {{ type filter hook input priority 0; {rule}; }}; }}"
+    ruleset = f"table inet t {{ chain i {{ type filter hook input priority 0; {rule}; }}; }}"
     targets = [["127.0.0.1", port, "x"] for port in range(1, 401)]
-    result = in_namespace(f"echo '{filtering}' | nft -f -").probe("udp", *targets, timeout=0.5, tries=2)
+    result = in_namespace(f"echo '{ruleset}' | nft -f -").probe("udp", *targets, timeout=0.5, tries=2)
     assert [row["outcome"] for row in result] == ["prohibited"] * 200 + ["refused"] * 200
 
 
 @pytest.mark.parametrize("kind", ["tcp", "udp", "icmp"])
 @pytest.mark.parametrize("route", ["prohibit", "unreachable"])
-def test_a_forbidding_route_is_told_from_a_drop(in_namespace, kind, route):
+def test_reject_route_is_prohibited(in_namespace, kind, route):
     pod = in_namespace(f"ip route add {route} 198.51.100.0/24")
     (row,) = pod.probe(kind, ["198.51.100.9", 9 if kind != "icmp" else 0, "x"], timeout=0.5)
     assert row["outcome"] == "prohibited"
-    assert "own kernel" in row["detail"]
+    assert "local kernel" in row["detail"]
 
 
-def test_a_missing_route_says_so(in_namespace):
+def test_missing_route_is_prohibited(in_namespace):
     (row,) = in_namespace().probe("tcp", ["198.51.100.9", 80, "x"], timeout=0.5)
     assert (row["outcome"], "Network is unreachable" in row["detail"]) == ("prohibited", True)
 
 
-def test_a_reset_by_a_filter_looks_like_a_closed_port(in_namespace):
+def test_filter_reset_is_refused(in_namespace):
     rule = "tcp dport 9 reject with tcp reset"
-    filtering = f"table inet t {{ chain i {{ type filter hook input priority 0; {rule}; }}; }}"
-    (row,) = in_namespace(f"echo '{filtering}' | nft -f -").probe("tcp", ["127.0.0.1", 9, "x"])
+    ruleset = f"table inet t {{ chain i {{ type filter hook input priority 0; {rule}; }}; }}"
+    (row,) = in_namespace(f"echo '{ruleset}' | nft -f -").probe("tcp", ["127.0.0.1", 9, "x"])
     assert row["outcome"] == "refused"
 
 
-def test_the_kernel_dump_holds_what_ip_configured(in_namespace):
+def test_kernel_dump_matches_configuration(in_namespace):
     pod = in_namespace(
         "ip link add vx type vxlan id 4096 dstport 4789 local 127.0.0.1 nolearning",
         "ip link set vx address 66:00:00:00:00:01 mtu 1450 up",
@@ -296,7 +296,7 @@ def test_the_kernel_dump_holds_what_ip_configured(in_namespace):
     assert {"index": device["index"], "address": "192.168.0.64", "length": 32} in tables["addresses"]
 
 
-# --- where it must run ----------------------------------------------------------------------------------------------
+# --- portability ---
 
 STANDARD_IN_3_8 = {
     *("__future__", "errno", "os", "resource", "select", "struct", "sys", "time"),
@@ -309,7 +309,7 @@ SLOW_TO_IMPORT = {"ssl", "typing"}
 
 
 @pytest.mark.parametrize("source", [agent_source(), BOOT, getsource(relay)], ids=["agent", "boot", "relay"])
-def test_code_for_pods_is_python_3_8_and_imports_only_public_standard_modules(source):
+def test_pod_code_needs_only_python_3_8_stdlib(source):
     tree = ast.parse(source, feature_version=(3, 8))
     imported = set()
     for node in ast.walk(tree):
@@ -322,34 +322,34 @@ def test_code_for_pods_is_python_3_8_and_imports_only_public_standard_modules(so
     assert imported <= STANDARD_IN_3_8
 
 
-def test_the_agent_starts_without_site_packages_and_what_is_slow_to_import():
+def test_startup_avoids_slow_imports():
     load = "import sys; exec(compile(sys.stdin.read(), 'agent', 'exec'), {'__name__': 'agent'}); print(*sys.modules)"
     argv = [sys.executable, "-I", "-S", "-c", load]
-    done = subprocess.run(argv, input=agent_source(), capture_output=True, text=True)
-    assert (done.returncode, done.stderr) == (0, "")
-    assert not SLOW_TO_IMPORT & set(done.stdout.split())
+    result = subprocess.run(argv, input=agent_source(), capture_output=True, text=True)
+    assert (result.returncode, result.stderr) == (0, "")
+    assert not SLOW_TO_IMPORT & set(result.stdout.split())
 
 
-# --- helpers --------------------------------------------------------------------------------------------------------
+# --- helpers ---
 
 
 @contextmanager
-def bound(style):
-    """A port that takes what comes and never answers."""
-    with socket.socket(socket.AF_INET, style) as sock:
+def bound(socket_type):
+    """Yield a bound port that never replies."""
+    with socket.socket(socket.AF_INET, socket_type) as sock:
         sock.bind(("127.0.0.1", 0))
-        if style == socket.SOCK_STREAM:
+        if socket_type == socket.SOCK_STREAM:
             sock.listen()
         yield sock.getsockname()[1]
 
 
 @contextmanager
-def serving(style, serve):
-    """A port where `serve` answers, once."""
-    with socket.socket(socket.AF_INET, style) as sock:
+def serving(socket_type, serve):
+    """Yield a port on which `serve` runs once."""
+    with socket.socket(socket.AF_INET, socket_type) as sock:
         sock.settimeout(5)
         sock.bind(("127.0.0.1", 0))
-        if style == socket.SOCK_STREAM:
+        if socket_type == socket.SOCK_STREAM:
             sock.listen()
         thread = threading.Thread(target=serve, args=(sock,))
         thread.start()
@@ -363,8 +363,8 @@ def free_port(kind):
 
 
 def wait_until_refused(port):
-    end = time.monotonic() + 5
-    while time.monotonic() < end:
+    deadline = time.monotonic() + 5
+    while time.monotonic() < deadline:
         try:
             socket.create_connection(("127.0.0.1", port), timeout=1).close()
         except ConnectionRefusedError:

@@ -1,4 +1,4 @@
-"""The agent on the wire: marks that nobody answers, packets as they are, captures."""
+"""The agent's one-way marks, crafted packets and packet captures."""
 
 import base64
 import secrets
@@ -19,53 +19,53 @@ def sent(port, *payloads, protocol=17, copies=1):
     return {"op": "send", "protocol": protocol, "source": HERE, "packets": packets, "copies": copies, "interval": 0.001}
 
 
-def awaited(listeners, prefix, number, patience=5.0):
-    return {"op": "wait_marks", "name": listeners["name"], "prefix": prefix, "count": number, "timeout": patience}
+def awaited(listeners, prefix, count, timeout=5.0):
+    return {"op": "wait_marks", "name": listeners["name"], "prefix": prefix, "count": count, "timeout": timeout}
 
 
-def test_marks_are_noted_and_answered_by_nobody(pod, listeners):
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ours:
-        ours.connect((HERE, listeners["udp"]))
-        ours.send(b"mark run.one")
-        ours.send(b"anything else")
-        assert ours.recv(2048).endswith(b"anything else")
+def test_marks_are_recorded_without_reply(pod, listeners):
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
+        client.connect((HERE, listeners["udp"]))
+        client.send(b"mark run.one")
+        client.send(b"anything else")
+        assert client.recv(2048).endswith(b"anything else")
     seen = pod.run(awaited(listeners, "run.", 1)).operations[0]["seen"]
     assert seen["marked"] == {"run.one": 1}
     assert seen["udp"] == {HERE: 1}
 
 
-def test_waiting_for_marks_ends_when_the_last_one_has_come(pod, listeners):
-    waiting = threading.Thread(target=lambda: told.append(pod.run(awaited(listeners, "late.", 2)).operations[0]))
-    told = []
+def test_wait_marks_returns_on_last_mark(pod, listeners):
+    waiting = threading.Thread(target=lambda: results.append(pod.run(awaited(listeners, "late.", 2)).operations[0]))
+    results = []
     pod.run(sent(listeners["udp"], b"mark late.1", b"mark other.1"))
     waiting.start()
     pod.run(sent(listeners["udp"], b"mark late.2"))
     waiting.join()
-    assert set(told[0]["seen"]["marked"]) == {"late.1", "late.2", "other.1"}
+    assert set(results[0]["seen"]["marked"]) == {"late.1", "late.2", "other.1"}
 
 
-def test_patience_with_marks_comes_to_an_end(pod, listeners):
-    answer = pod.run(awaited(listeners, "never.", 1, patience=0.05)).operations[0]
-    assert answer["seen"]["marked"] == {}
+def test_wait_marks_times_out(pod, listeners):
+    result = pod.run(awaited(listeners, "never.", 1, timeout=0.05)).operations[0]
+    assert result["seen"]["marked"] == {}
 
 
-def test_each_copy_of_a_packet_is_sent(pod, listeners):
-    answer = pod.run(sent(listeners["udp"], b"mark m.a", b"mark m.b", copies=3)).operations[0]
-    assert answer["errors"] == ["", ""]
+def test_sends_every_copy(pod, listeners):
+    result = pod.run(sent(listeners["udp"], b"mark m.a", b"mark m.b", copies=3)).operations[0]
+    assert result["errors"] == ["", ""]
     assert pod.run(awaited(listeners, "m.b", 1)).operations[0]["seen"]["marked"] == {"m.a": 3, "m.b": 3}
 
 
-def test_what_the_kernel_will_not_send_is_told_with_its_reason(pod):
+def test_reports_send_errors(pod):
     packets = [["255.255.255.255", 9, ""]]
-    answer = pod.run({"op": "send", "protocol": 17, "source": HERE, "packets": packets, "copies": 1, "interval": 0})
-    assert answer.operations[0]["errors"] != [""]
+    result = pod.run({"op": "send", "protocol": 17, "source": HERE, "packets": packets, "copies": 1, "interval": 0})
+    assert result.operations[0]["errors"] != [""]
 
 
-def test_a_batch_bears_the_mark_that_it_was_given(pod):
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as theirs:
-        theirs.bind((HERE, 0))
-        pod.probe("udp", [HERE, theirs.getsockname()[1], "x"], timeout=0.05, mark="0011223344556677")
-        assert theirs.recv(64).startswith(bytes.fromhex("0011223344556677"))
+def test_batch_uses_given_mark(pod):
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as server:
+        server.bind((HERE, 0))
+        pod.probe("udp", [HERE, server.getsockname()[1], "x"], timeout=0.05, mark="0011223344556677")
+        assert server.recv(64).startswith(bytes.fromhex("0011223344556677"))
 
 
 @pytest.fixture
@@ -77,31 +77,31 @@ def may_capture():
 
 
 @pytest.mark.usefixtures("may_capture")
-def test_a_capture_takes_what_its_filter_lets_through_and_gives_it_back_at_the_end(pod, listeners):
-    # Nobody else on this machine sends to 127.66.0.0/16.
+def test_capture_applies_filter(pod, listeners):
+    # No other test sends to 127.66.0.0/16.
     name = f"capture-{secrets.token_hex(4)}"
     program = capture_filter([IPv4Network("127.66.0.0/16")], [1])
-    begin = {"op": "capture", "name": name, "lifetime": 20, "toward": [HERE], "filter": program, "max_packets": 8}
-    assert pod.run(begin).operations[0]["toward"] == {HERE: "lo"}
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ours:
-        ours.sendto(b"to be seen", ("127.66.0.1", 9))
-        ours.sendto(b"not to be seen", (HERE, 9))
-    answer = pod.run({"op": "stop", "name": name}).operations[0]
-    packets = [base64.b64decode(data) for _seconds, _interface, _outgoing, data in answer["packets"]]
+    operation = {"op": "capture", "name": name, "lifetime": 20, "toward": [HERE], "filter": program, "max_packets": 8}
+    assert pod.run(operation).operations[0]["toward"] == {HERE: "lo"}
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
+        client.sendto(b"to be seen", ("127.66.0.1", 9))
+        client.sendto(b"not to be seen", (HERE, 9))
+    result = pod.run({"op": "stop", "name": name}).operations[0]
+    packets = [base64.b64decode(data) for _seconds, _interface, _outgoing, data in result["packets"]]
     assert any(b"to be seen" in packet for packet in packets)
     assert {struct.unpack_from("!4s", packet, 16)[0][1] for packet in packets if packet[9] == 17} == {66}
-    assert answer["lost"] == 0
+    assert result["lost"] == 0
     assert "error" in pod.run({"op": "stop", "name": name}).operations[0]
 
 
 @pytest.mark.usefixtures("may_capture")
-def test_a_capture_that_is_full_counts_what_it_leaves_out(pod):
+def test_full_capture_counts_lost_packets(pod):
     name = f"capture-{secrets.token_hex(4)}"
     program = capture_filter([IPv4Network("127.67.0.0/16")], [1])
     pod.run({"op": "capture", "name": name, "lifetime": 20, "toward": [HERE], "filter": program, "max_packets": 2})
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ours:
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
         for _ in range(3):
-            ours.sendto(b"x", ("127.67.0.1", 9))
-    answer = pod.run({"op": "stop", "name": name}).operations[0]
-    assert len(answer["packets"]) == 2
-    assert answer["lost"] > 0
+            client.sendto(b"x", ("127.67.0.1", 9))
+    result = pod.run({"op": "stop", "name": name}).operations[0]
+    assert len(result["packets"]) == 2
+    assert result["lost"] > 0

@@ -1,4 +1,4 @@
-"""What the agent says about names, against servers on loopback that encode their answers with dnspython."""
+"""The agent's DNS queries, against loopback servers built on dnspython."""
 
 import asyncio
 import socket
@@ -29,7 +29,7 @@ class _Datagrams(asyncio.DatagramProtocol):
 
 @contextmanager
 def serving(answer):
-    """Answers over UDP and TCP at one port of loopback, as `answer` says."""
+    """Serve DNS over UDP and TCP on one loopback port."""
     ready, stop, loop = threading.Event(), asyncio.Event(), asyncio.new_event_loop()
     ports = []
 
@@ -61,8 +61,8 @@ def serving(answer):
         loop.close()
 
 
-def ask(pod, *questions, **options):
-    run = pod.run({"op": "dns", "queries": list(questions), "timeout": 1.0, **options})
+def ask(pod, *queries, **options):
+    run = pod.run({"op": "dns", "queries": list(queries), "timeout": 1.0, **options})
     return run.operations[0]["answers"]
 
 
@@ -80,50 +80,50 @@ def members(query):
 
 
 @pytest.mark.parametrize("protocol", ["udp", "tcp"])
-def test_all_records_of_an_answer_are_told_with_their_times_to_live(pod, protocol):
+def test_parses_records_and_ttls(pod, protocol):
     with serving(members) as port:
-        (answer,) = ask(pod, ["127.0.0.1", port, SERVICE, "A", protocol])
-    assert (answer["outcome"], answer["code"], answer["truncated"]) == ("open", "NOERROR", False)
-    assert answer["answers"][0] == [SERVICE, "CNAME", 7, f"alias.{SERVICE}"]
-    assert {value for _, kind, _, value in answer["answers"] if kind == "A"} == {"10.11.0.7", "10.11.0.8"}
-    assert 0 < answer["seconds"] < 1
+        (response,) = ask(pod, ["127.0.0.1", port, SERVICE, "A", protocol])
+    assert (response["outcome"], response["code"], response["truncated"]) == ("open", "NOERROR", False)
+    assert response["answers"][0] == [SERVICE, "CNAME", 7, f"alias.{SERVICE}"]
+    assert {value for _, kind, _, value in response["answers"] if kind == "A"} == {"10.11.0.7", "10.11.0.8"}
+    assert 0 < response["seconds"] < 1
 
 
 @pytest.mark.parametrize("protocol", ["udp", "tcp"])
-def test_services_are_told_with_ports_and_the_addresses_beside_them(pod, protocol):
+def test_parses_srv_and_additional_records(pod, protocol):
     with serving(members) as port:
-        (answer,) = ask(pod, ["127.0.0.1", port, f"_grpc._tcp.{SERVICE}", "SRV", protocol])
-    assert {row[3] for row in answer["answers"]} == {f"0 33 26257 cockroachdb-{n}.{SERVICE}" for n in range(3)}
-    assert {row[3] for row in answer["additional"]} == {"10.11.0.7"}
+        (response,) = ask(pod, ["127.0.0.1", port, f"_grpc._tcp.{SERVICE}", "SRV", protocol])
+    assert {row[3] for row in response["answers"]} == {f"0 33 26257 cockroachdb-{n}.{SERVICE}" for n in range(3)}
+    assert {row[3] for row in response["additional"]} == {"10.11.0.7"}
 
 
 @pytest.mark.parametrize("code", ["NXDOMAIN", "SERVFAIL", "REFUSED"])
-def test_codes_are_told_apart(pod, code):
+def test_reports_rcode(pod, code):
     def refuse(query):
         reply = dns.message.make_response(query)
         reply.set_rcode(dns.rcode.from_text(code))
         return reply
 
     with serving(refuse) as port:
-        told = ask(pod, *(["127.0.0.1", port, SERVICE, "A", protocol] for protocol in ("udp", "tcp")))
-    assert [(answer["outcome"], answer["code"]) for answer in told] == [("open", code)] * 2
+        responses = ask(pod, *(["127.0.0.1", port, SERVICE, "A", protocol] for protocol in ("udp", "tcp")))
+    assert [(response["outcome"], response["code"]) for response in responses] == [("open", code)] * 2
 
 
-def test_a_truncated_answer_is_told(pod):
-    def cut(query):
+def test_reports_truncation(pod):
+    def truncate(query):
         reply = dns.message.make_response(query)
         reply.flags |= dns.flags.TC
         return reply
 
-    with serving(cut) as port:
-        (answer,) = ask(pod, ["127.0.0.1", port, SERVICE, "A", "udp"])
-    assert answer["truncated"]
+    with serving(truncate) as port:
+        (response,) = ask(pod, ["127.0.0.1", port, SERVICE, "A", "udp"])
+    assert response["truncated"]
 
 
-def test_answers_keep_the_order_of_the_questions_whoever_answers(pod):
+def test_responses_keep_query_order(pod):
     with serving(members) as port, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as silent:
         silent.bind(("127.0.0.1", 0))
-        told = ask(
+        responses = ask(
             pod,
             ["127.0.0.1", silent.getsockname()[1], SERVICE, "A", "udp"],
             ["127.0.0.1", port, SERVICE, "A", "tcp"],
@@ -131,19 +131,19 @@ def test_answers_keep_the_order_of_the_questions_whoever_answers(pod):
             timeout=0.3,
             tries=2,
         )
-    assert [answer["outcome"] for answer in told] == ["dropped", "open", "open"]
-    assert told[0]["seconds"] == 0.3
-    assert told[0]["sends"] == 2
+    assert [response["outcome"] for response in responses] == ["dropped", "open", "open"]
+    assert responses[0]["seconds"] == 0.3
+    assert responses[0]["sends"] == 2
 
 
-def test_a_server_that_takes_the_question_and_stays_silent_has_not_answered(pod):
+def test_silent_tcp_server_is_dropped(pod):
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        (answer,) = ask(pod, ["127.0.0.1", silent.getsockname()[1], SERVICE, "A", "tcp"], timeout=0.2)
-    assert (answer["outcome"], answer["seconds"]) == ("dropped", 0.2)
+        (response,) = ask(pod, ["127.0.0.1", silent.getsockname()[1], SERVICE, "A", "tcp"], timeout=0.2)
+    assert (response["outcome"], response["seconds"]) == ("dropped", 0.2)
 
 
-def test_nonsense_is_no_answer(pod):
-    class Nonsense:
+def test_flags_malformed_response(pod):
+    class PointerLoop:
         def __init__(self, query):
             self.query = query
 
@@ -151,13 +151,13 @@ def test_nonsense_is_no_answer(pod):
             header = struct.pack("!HHHHHH", self.query.id, 0x8180, 0, 1, 0, 0)
             return header + b"\xc0\x0c" + b"\0" * 10
 
-    with serving(Nonsense) as port:
-        (answer,) = ask(pod, ["127.0.0.1", port, SERVICE, "A", "udp"])
-    assert answer["malformed"]
-    assert answer["answers"] == []
+    with serving(PointerLoop) as port:
+        (response,) = ask(pod, ["127.0.0.1", port, SERVICE, "A", "udp"])
+    assert response["malformed"]
+    assert response["answers"] == []
 
 
-def test_the_own_resolver_is_asked_for_names_as_programs_do(pod):
+def test_resolves_through_libc(pod):
     run = pod.run({"op": "resolve", "names": ["localhost", "no such name"], "timeout": 5.0})
     found, missing = run.operations[0]["names"]
     assert found["addresses"] == ["127.0.0.1"]

@@ -1,4 +1,4 @@
-"""How the agent finds the largest packet of a path, tried on a path of three namespaces: near, a router, far."""
+"""PMTU search and transfer stalls, on a path of three network namespaces: near, router and far."""
 
 import subprocess
 
@@ -13,7 +13,7 @@ LISTENERS = f"""
 import socket, threading
 tcp = socket.create_server(("0.0.0.0", {PORT}))
 udp = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-udp.bind(("0.0.0.0", {PORT}))  # last: who sees it finds both
+udp.bind(("0.0.0.0", {PORT}))  # bound last: the setup script waits for it
 def greet(peer):
     return b"{IDENTITY} %s %d\\n" % (peer[0].encode(), peer[1])
 def serve():
@@ -53,83 +53,83 @@ SILENCED = (
 
 @pytest.fixture
 def find(make_pod):
-    """Finds the limit from near to far, after some more commands."""
+    """Return a function that runs setup commands and measures the PMTU from near to far."""
     if subprocess.run([*PREFIX, "true"], capture_output=True).returncode:
-        pytest.skip("this host lets an ordinary user make no network namespace")
+        pytest.skip("unprivileged network namespaces are unavailable")
 
     def search(*changes, address=FAR, **options):
         script = "".join([PATH, *changes, 'exec "$@"'])
         pod = make_pod(*PREFIX, "sh", "-c", script, "sh")
         operation = {"targets": [[address, PORT, PORT, IDENTITY]], "floor": 512, "timeout": 0.4, "tries": 2}
-        (found,) = pod.run({"op": "mtu", **operation, **options}).operations[0]["targets"]
-        return found
+        (result,) = pod.run({"op": "mtu", **operation, **options}).operations[0]["targets"]
+        return result
 
     return search
 
 
-def limit(found):
-    return found["largest"], found["refused"], found["refusal"]
+def limit(result):
+    return result["largest"], result["refused"], result["refusal"]
 
 
-def test_an_open_path_ends_at_the_own_device(find):
-    found = find()
-    assert limit(found) == (1500, 1501, "local")
-    assert (found["interface_mtu"], found["route_mtu"], found["reported"]) == (1500, None, 1500)
+def test_device_mtu_limits_path(find):
+    result = find()
+    assert limit(result) == (1500, 1501, "local")
+    assert (result["interface_mtu"], result["route_mtu"], result["reported"]) == (1500, None, 1500)
 
 
-def test_a_route_may_say_less_than_its_device(find):
-    found = find("ip route replace default via 10.9.1.1 mtu 1450\n")
-    assert limit(found) == (1450, 1451, "local")
-    assert (found["interface_mtu"], found["route_mtu"], found["reported"]) == (1500, 1450, 1450)
+def test_route_mtu_limits_path(find):
+    result = find("ip route replace default via 10.9.1.1 mtu 1450\n")
+    assert limit(result) == (1450, 1451, "local")
+    assert (result["interface_mtu"], result["route_mtu"], result["reported"]) == (1500, 1450, 1450)
 
 
-def test_a_narrow_hop_says_who_it_is_and_what_it_takes(find):
-    found = find(LOWERED)
-    assert limit(found) == (1400, 1401, "fragmentation-needed")
-    assert (found["refused_by"], found["reported"]) == ("10.9.1.1", 1400)
+def test_fragmentation_needed_names_router(find):
+    result = find(LOWERED)
+    assert limit(result) == (1400, 1401, "fragmentation-needed")
+    assert (result["refused_by"], result["reported"]) == ("10.9.1.1", 1400)
 
 
-def test_a_narrow_hop_that_says_nothing_is_a_black_hole(find):
-    found = find(LOWERED, SILENCED)
-    assert limit(found) == (1400, 1401, "silence")
-    assert found["refused_by"] is None
+def test_detects_black_hole(find):
+    result = find(LOWERED, SILENCED)
+    assert limit(result) == (1400, 1401, "silence")
+    assert result["refused_by"] is None
 
 
-def test_jumbo_frames_are_found_as_fast(find):
-    wide = "".join(
-        f"ip {where} link set {device} mtu 9001\n"
-        for where, device in (("", "near"), ("-n router", "near"), ("-n router", "far"), ("-n far", "far"))
+def test_jumbo_frames(find):
+    jumbo = "".join(
+        f"ip {netns} link set {device} mtu 9001\n"
+        for netns, device in (("", "near"), ("-n router", "near"), ("-n router", "far"), ("-n far", "far"))
     )
-    assert limit(find(wide)) == (9001, 9002, "local")
-    assert limit(find(wide, "ip -n router link set far mtu 8500\n", SILENCED)) == (8500, 8501, "silence")
+    assert limit(find(jumbo)) == (9001, 9002, "local")
+    assert limit(find(jumbo, "ip -n router link set far mtu 8500\n", SILENCED)) == (8500, 8501, "silence")
 
 
-def test_what_was_learnt_of_the_path_before_does_not_count(find):
-    learnt = LOWERED + f"ping -M do -s 1472 -c 1 -W 1 {FAR} > /dev/null 2>&1 || true\n"
-    assert limit(find(learnt, SILENCED)) == (1400, 1401, "silence")
+def test_ignores_cached_pmtu(find):
+    cache_pmtu = LOWERED + f"ping -M do -s 1472 -c 1 -W 1 {FAR} > /dev/null 2>&1 || true\n"
+    assert limit(find(cache_pmtu, SILENCED)) == (1400, 1401, "silence")
 
 
-def test_a_path_without_any_answer_has_no_limit(find):
-    found = find("ip -n far link set far down\n")
-    assert limit(found) == (None, None, None)
-    assert found["detail"]
+def test_unreachable_target_has_no_pmtu(find):
+    result = find("ip -n far link set far down\n")
+    assert limit(result) == (None, None, None)
+    assert result["detail"]
 
 
-def test_an_address_without_a_route_says_so(find):
-    found = find("ip route del default\n")
-    assert found["largest"] is None
-    assert "no route" in found["detail"]
+def test_reports_missing_route(find):
+    result = find("ip route del default\n")
+    assert result["largest"] is None
+    assert "no route" in result["detail"]
 
 
-def test_a_listener_shows_the_way_there_alone(find):
-    narrow_back = (
+def test_udp_measures_forward_path_only(find):
+    limit_return_path = (
         "echo 'table inet t { chain forward { type filter hook forward priority 0; "
         "iifname far meta length > 1300 drop; }; }' | ip netns exec router nft -f -\n"
     )
-    assert limit(find(narrow_back)) == (1300, 1301, "silence")
-    found = find(LISTEN, narrow_back)
-    assert limit(found) == (1500, 1501, "local")
-    assert (found["by"], found["segment"]) == ("udp", 1448)
+    assert limit(find(limit_return_path)) == (1300, 1301, "silence")
+    result = find(LISTEN, limit_return_path)
+    assert limit(result) == (1500, 1501, "local")
+    assert (result["by"], result["segment"]) == ("udp", 1448)
 
 
 SINK = f"""
@@ -151,9 +151,9 @@ STARVED = (
 
 @pytest.fixture
 def transfer(make_pod):
-    """Sends a megabyte from near to far, after some more commands."""
+    """Return a function that runs setup commands and sends 1 MiB from near to far."""
     if subprocess.run([*PREFIX, "true"], capture_output=True).returncode:
-        pytest.skip("this host lets an ordinary user make no network namespace")
+        pytest.skip("unprivileged network namespaces are unavailable")
 
     def send(*changes):
         listen = f"ip netns exec far python3 -I -c '{SINK}' > /dev/null 2>&1 &\n"
@@ -165,14 +165,14 @@ def transfer(make_pod):
     return send
 
 
-def test_a_transfer_that_flows_tells_no_stall(transfer):
-    done = transfer()
-    assert done["bytes"] == 1 << 20
-    assert done["stall"] < 0.5
+def test_transfer_without_stall(transfer):
+    result = transfer()
+    assert result["bytes"] == 1 << 20
+    assert result["stall"] < 0.5
 
 
-def test_a_transfer_that_stands_still_is_broken_off_and_says_for_how_long(transfer):
-    done = transfer(STARVED)
-    assert 0 < done["bytes"] < 1 << 20
-    assert done["stall"] > 0.5
-    assert done["retransmits"] > 0
+def test_stalled_transfer_is_aborted(transfer):
+    result = transfer(STARVED)
+    assert 0 < result["bytes"] < 1 << 20
+    assert result["stall"] > 0.5
+    assert result["retransmits"] > 0

@@ -1,4 +1,4 @@
-"""The agent's doors tell who knocked at which, sweeps find every port that answers, and connections are held."""
+"""The agent's port listeners, port scan and held connections."""
 
 import json
 import secrets
@@ -12,54 +12,54 @@ from probes.runtime.agent_client import COMMAND, ROUND_MARK, agent_program, fram
 
 
 @pytest.fixture
-def doors(pod):
-    """Doors on loopback on two free ports; closed at the end."""
-    name = f"doors-{secrets.token_hex(6)}"
+def port_listeners(pod):
+    """TCP and UDP listeners on free loopback ports."""
+    name = f"ports-{secrets.token_hex(6)}"
     operation = {"op": "listen_ports", "name": name, "identity": "east/alpha", "address": "127.0.0.1", "lifetime": 30}
     opened = pod.run({**operation, "tcp": [0], "udp": [0]}).operations[0]
     yield {"name": name, "tcp": opened["ports"]["tcp"][0], "udp": opened["ports"]["udp"][0]}
     pod.run({"op": "stop", "name": name})
 
 
-def account(pod, doors):
-    return pod.run({"op": "take_counters", "name": doors["name"]}).operations[0]["seen"]
+def account(pod, port_listeners):
+    return pod.run({"op": "take_counters", "name": port_listeners["name"]}).operations[0]["seen"]
 
 
-def test_doors_tell_port_and_source_of_a_connection_and_forget_it_when_it_was_told(pod, doors):
-    (row,) = pod.probe("tcp", ["127.0.0.1", doors["tcp"], "east/alpha"])
+def test_take_counters_reports_and_resets(pod, port_listeners):
+    (row,) = pod.probe("tcp", ["127.0.0.1", port_listeners["tcp"], "east/alpha"])
     assert row["outcome"] == "open"
-    assert account(pod, doors)["tcp"] == {f"{doors['tcp']} 127.0.0.1": 1}
-    assert account(pod, doors)["tcp"] == {}
+    assert account(pod, port_listeners)["tcp"] == {f"{port_listeners['tcp']} 127.0.0.1": 1}
+    assert account(pod, port_listeners)["tcp"] == {}
 
 
 @pytest.mark.parametrize("kind", ["udp", "udp-fragments"])
-def test_doors_know_a_datagram_by_its_mark_whoever_it_seems_to_come_from(pod, doors, kind):
+def test_datagrams_are_counted_by_mark(pod, port_listeners, kind):
     mark = secrets.token_hex(8)
-    (row,) = pod.probe(kind, ["127.0.0.1", doors["udp"], "east/alpha"], mark=mark)
+    (row,) = pod.probe(kind, ["127.0.0.1", port_listeners["udp"], "east/alpha"], mark=mark)
     assert row["outcome"] == "open"
-    assert account(pod, doors)["udp"] == {f"{mark} 0": 1}
+    assert account(pod, port_listeners)["udp"] == {f"{mark} 0": 1}
 
 
-def test_a_door_that_cannot_be_had_is_told_and_the_others_open(pod, doors):
-    name = f"doors-{secrets.token_hex(6)}"
+def test_reports_unavailable_port(pod, port_listeners):
+    name = f"ports-{secrets.token_hex(6)}"
     operation = {"op": "listen_ports", "name": name, "identity": "east/beta", "address": "127.0.0.1", "lifetime": 30}
-    opened = pod.run({**operation, "tcp": [doors["tcp"], 0]}).operations[0]
+    opened = pod.run({**operation, "tcp": [port_listeners["tcp"], 0]}).operations[0]
     try:
-        assert opened["failed"] == {f"tcp {doors['tcp']}": "Address already in use"}
+        assert opened["failed"] == {f"tcp {port_listeners['tcp']}": "Address already in use"}
         assert len(opened["ports"]["tcp"]) == 1
     finally:
         pod.run({"op": "stop", "name": name})
 
 
-def test_a_sweep_finds_listeners_and_refusals_alike(pod, doors):
-    port = doors["tcp"]
+def test_scan_reports_open_and_refused_ports(pod, port_listeners):
+    port = port_listeners["tcp"]
     operation = {"op": "port_scan", "address": "127.0.0.1", "timeout": 1.0, "window": 64}
-    swept = pod.run({**operation, "ports": [[port - 40, port + 40]]}).operations[0]
-    assert swept["reached"] == list(range(port - 40, port + 41))
-    assert swept["undecided"] == []
+    result = pod.run({**operation, "ports": [[port - 40, port + 40]]}).operations[0]
+    assert result["reached"] == list(range(port - 40, port + 41))
+    assert result["undecided"] == []
 
 
-def test_a_held_connection_goes_on_until_a_line_is_said(listeners):
+def test_hold_runs_until_stdin_line(listeners):
     operation = {
         "op": "hold",
         "target": ["127.0.0.1", listeners["sink"], "east/alpha"],
@@ -71,13 +71,13 @@ def test_a_held_connection_goes_on_until_a_line_is_said(listeners):
         [sys.executable, *COMMAND[1:]], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0
     ) as agent:
         agent.stdin.write(agent_program() + framed(plan))
-        said = b""
-        while said.count(ROUND_MARK) < 3:
-            said += agent.stdout.read(256)
+        stdout = b""
+        while stdout.count(ROUND_MARK) < 3:
+            stdout += agent.stdout.read(256)
         agent.stdin.write(b"\n")
-        while b"ENDED" not in said:
-            said += agent.stdout.read(4096)
+        while b"ENDED" not in stdout:
+            stdout += agent.stdout.read(4096)
         agent.stdin.close()
-    told = read_result("pod", Completed(0, said.partition(b"\x1eENDED")[0], b""))["operations"][0]
-    assert told["seconds"] < 20
-    assert told["last"] > 0
+    result = read_result("pod", Completed(0, stdout.partition(b"\x1eENDED")[0], b""))["operations"][0]
+    assert result["seconds"] < 20
+    assert result["last"] > 0

@@ -1,4 +1,4 @@
-"""The agent's modules, and the one text that is made of them."""
+"""Bundling of the agent's modules into one source text."""
 
 import ast
 import builtins
@@ -17,7 +17,7 @@ MODULES = {path.stem: path.read_text() for path in sorted(FOLDER.glob("*.py"))}
 
 
 def defined(text):
-    """The names that the statements of a module define, without those that it imports."""
+    """Yield a module's top-level names, excluding imports."""
     for statement in ast.parse(text).body:
         if isinstance(statement, (ast.FunctionDef, ast.ClassDef)):
             yield statement.name
@@ -28,7 +28,7 @@ def defined(text):
 
 
 def global_names(code):
-    """The names that functions look up when they run, long after the text was read."""
+    """Yield the globals that functions look up at run time."""
     for instruction in dis.get_instructions(code):
         if instruction.opname == "LOAD_GLOBAL":
             yield instruction.argval
@@ -38,15 +38,15 @@ def global_names(code):
 
 
 def test_no_name_is_defined_in_two_modules():
-    times = Counter(name for text in MODULES.values() for name in set(defined(text)))
-    assert [name for name, number in times.items() if number > 1] == []
+    counts = Counter(name for text in MODULES.values() for name in set(defined(text)))
+    assert [name for name, count in counts.items() if count > 1] == []
 
 
-def test_every_module_is_in_the_text():
+def test_bundle_contains_every_module():
     assert set(defined(agent_source())) == {name for text in MODULES.values() for name in defined(text)}
 
 
-def test_modules_import_each_other_by_names_that_stay_the_same():
+def test_internal_imports_have_no_aliases():
     for module, text in MODULES.items():
         for node in ast.walk(ast.parse(text)):
             if isinstance(node, ast.ImportFrom) and str(node.module).startswith(PACKAGE):
@@ -54,14 +54,14 @@ def test_modules_import_each_other_by_names_that_stay_the_same():
                 assert [name.asname for name in node.names if name.asname] == [], module
 
 
-def test_everything_that_is_used_in_the_text_is_defined_there():
+def test_bundle_defines_every_global():
     code = compile(agent_source(), "<agent>", "exec")
-    known = {"__name__": "agent"}
-    exec(code, known)
-    assert set(global_names(code)) - {*known, *vars(builtins)} == set()
+    namespace = {"__name__": "agent"}
+    exec(code, namespace)
+    assert set(global_names(code)) - {*namespace, *vars(builtins)} == set()
 
 
-def test_the_text_imports_each_module_once():
+def test_imports_are_deduplicated():
     imports = [
         name.asname or name.name
         for statement in ast.parse(agent_source()).body
@@ -72,7 +72,7 @@ def test_the_text_imports_each_module_once():
     assert imports[0] == "annotations"
 
 
-def test_modules_that_import_each_other_are_not_put_together(tmp_path: Path, monkeypatch):
+def test_rejects_import_cycle(tmp_path: Path, monkeypatch):
     (tmp_path / "one.py").write_text("from probes.agent.other import b\n\na = 1\n")
     (tmp_path / "other.py").write_text("from probes.agent.one import a\n\nb = 2\n")
     monkeypatch.setattr(agent_bundle, "FOLDER", tmp_path)
@@ -80,7 +80,7 @@ def test_modules_that_import_each_other_are_not_put_together(tmp_path: Path, mon
         agent_source.__wrapped__()
 
 
-def test_only_what_the_pod_needs_is_left_of_a_module(tmp_path: Path, monkeypatch):
+def test_strips_docstrings_and_internal_imports(tmp_path: Path, monkeypatch):
     (tmp_path / "first.py").write_text('"""Gone."""\n\nimport os\n\nONE = 1  # stays\n"""Stays."""\n')
     (tmp_path / "second.py").write_text(
         "from __future__ import annotations\n\nimport os\nfrom typing import Any\n\n"

@@ -1,4 +1,4 @@
-"""How a run of the agent ends, well and badly, against servers that speak exec v5 or v4."""
+"""The agent client and the Kubernetes client, against API servers with exec v4 and v5."""
 
 import gc
 import json
@@ -58,7 +58,7 @@ def agent(cluster, within=WITHIN):
     return run_agent(cluster, "meshproof", "alpha", [{"op": "kernel"}], within=within)
 
 
-def test_a_result_in_small_frames_is_put_together(api, cluster):
+def test_reassembles_frames(api, cluster):
     api.behave = api.finish(0, framed_result(), frame=7)
     run = agent(cluster)
     assert run.operations == ({"ok": 1},)
@@ -66,21 +66,21 @@ def test_a_result_in_small_frames_is_put_together(api, cluster):
 
 
 @pytest.fixture
-def threads_that_take_turns():
-    """Other threads get their turn whenever garbage is collected, which is done all the time."""
+def frequent_thread_switches():
+    """Force frequent thread switches by yielding the GIL on every garbage collection."""
 
     def pause(_phase, _info):
         time.sleep(0)
 
-    usual = gc.get_threshold()
+    threshold = gc.get_threshold()
     gc.callbacks.append(pause)
     gc.set_threshold(50)
     yield
-    gc.set_threshold(*usual)
+    gc.set_threshold(*threshold)
     gc.callbacks.remove(pause)
 
 
-def test_threads_may_ask_for_the_program_at_once(threads_that_take_turns):
+def test_agent_program_is_thread_safe(frequent_thread_switches):
     for _ in range(5):
         make_agent_program.cache_clear()
         agent_source.cache_clear()
@@ -89,7 +89,7 @@ def test_threads_may_ask_for_the_program_at_once(threads_that_take_turns):
         assert len(programs) == 1
 
 
-def test_the_program_and_the_plan_arrive_over_standard_input(api, cluster):
+def test_sends_program_and_request_on_stdin(api, cluster):
     received = []
 
     async def behave(socket):
@@ -100,24 +100,24 @@ def test_the_program_and_the_plan_arrive_over_standard_input(api, cluster):
     agent(cluster)
     plan = json.loads(received[0][len(agent_program()) :].partition(b"\n")[2])
     assert plan == PLAN
-    assert sum(map(len, api.execs[0][1])) < 1000, "the program must not travel in the address"
+    assert sum(map(len, api.execs[0][1])) < 1000, "the program must not be sent in the URL"
 
 
-def test_binary_output_is_kept_as_it_is(api, cluster):
+def test_preserves_binary_output(api, cluster):
     data = bytes(range(256)) * 50
     api.behave = api.finish(0, data, b"\xff\xfe", frame=1000)
-    done = cluster.exec("meshproof", "alpha", ["cat"], within=WITHIN)
-    assert (done.exit_code, done.stdout, done.stderr) == (0, data, b"\xff\xfe")
+    result = cluster.exec("meshproof", "alpha", ["cat"], within=WITHIN)
+    assert (result.exit_code, result.stdout, result.stderr) == (0, data, b"\xff\xfe")
 
 
-def test_a_non_zero_exit_is_a_result_of_exec_and_a_crash_of_the_agent(api, cluster):
+def test_nonzero_exit(api, cluster):
     api.behave = api.finish(3, b"", b"Traceback: boom")
     assert cluster.exec("meshproof", "alpha", ["false"], within=WITHIN).exit_code == 3
-    with pytest.raises(AgentCrashed, match="ended with 3: Traceback: boom"):
+    with pytest.raises(AgentCrashed, match="exited with code 3: Traceback: boom"):
         agent(cluster)
 
 
-def test_a_stream_without_a_status_is_tried_again_and_counted(api, cluster):
+def test_retries_stream_without_status(api, cluster):
     attempts = []
 
     async def behave(socket):
@@ -131,7 +131,7 @@ def test_a_stream_without_a_status_is_tried_again_and_counted(api, cluster):
     assert agent(cluster).retries == 2
 
 
-def test_a_stream_that_never_has_a_status_fails(api, cluster):
+def test_fails_after_retries(api, cluster):
     async def behave(socket):
         await socket.send_bytes(b"\x01half a res")
         await socket.close()
@@ -141,37 +141,37 @@ def test_a_stream_that_never_has_a_status_fails(api, cluster):
         agent(cluster)
 
 
-def test_a_pod_that_dies_midway_is_told_from_a_broken_stream(api, cluster):
+def test_deleted_pod_is_not_retried(api, cluster):
     async def behave(socket):
         del api.objects[POD]
         await socket.close()
 
     api.behave = behave
-    with pytest.raises(PodGone, match="not there any more"):
+    with pytest.raises(PodGone, match="no longer exists"):
         agent(cluster)
     assert len(api.execs) == 1
 
 
-def test_a_pod_that_is_not_there_is_gone(api, cluster):
+def test_missing_pod_raises_pod_gone(api, cluster):
     api.exec_status = 404
     del api.objects[POD]
     with pytest.raises(PodGone):
         agent(cluster)
 
 
-def test_a_command_runs_in_the_first_of_several_containers(api, cluster):
+def test_exec_defaults_to_first_container(api, cluster):
     api.containers = ["cockroachdb", "log-shipper"]
     assert cluster.exec("meshproof", "alpha", ["true"], within=WITHIN).exit_code == 0
-    assert api.asked_for == "cockroachdb"
+    assert api.exec_container == "cockroachdb"
 
 
-def test_a_refused_exec_tells_what_the_server_said(api, cluster):
+def test_refused_exec_includes_server_message(api, cluster):
     api.exec_status = 403
     with pytest.raises(ExecFailed, match="refused with 403: exec is not possible"):
         agent(cluster)
 
 
-def test_a_command_that_never_ends_is_left_at_the_deadline(api, cluster):
+def test_exec_times_out(api, cluster):
     async def behave(socket):
         await socket.receive()
         while not socket.closed:
@@ -188,16 +188,16 @@ def test_a_command_that_never_ends_is_left_at_the_deadline(api, cluster):
     ("stdout", "message"),
     [
         (b"nothing framed", "without a result"),
-        (b"\x1eRESULT 999 {}", "cut short"),
+        (b"\x1eRESULT 999 {}", "truncated"),
         (b"\x1eRESULT many {}", "without a result"),
     ],
 )
-def test_a_garbled_result_is_a_crash(stdout, message):
+def test_invalid_result_is_a_crash(stdout, message):
     with pytest.raises(AgentCrashed, match=message):
         read_result("alpha", Completed(0, stdout, b""))
 
 
-def test_columns_are_spelt_out():
+def test_decodes_columns():
     batch = {
         "count": 3,
         "columns": {
@@ -209,7 +209,7 @@ def test_columns_are_spelt_out():
     assert column(batch, "ttl") == [62, 62, 62]
 
 
-def test_byte_code_of_another_python_gives_way_to_the_source(make_pod, monkeypatch):
+def test_falls_back_to_source_on_other_python(make_pod, monkeypatch):
     make_agent_program.cache_clear()
     monkeypatch.setattr("probes.runtime.agent_client.MAGIC_NUMBER", b"\0\0\0\0")
     monkeypatch.setattr("probes.runtime.agent_client.marshal.dumps", lambda code: b"not byte code at all")
@@ -219,7 +219,7 @@ def test_byte_code_of_another_python_gives_way_to_the_source(make_pod, monkeypat
         make_agent_program.cache_clear()
 
 
-def test_a_crash_of_the_agent_tells_its_last_words(make_pod):
+def test_crash_includes_stderr(make_pod):
     with pytest.raises(AgentCrashed, match="KeyError"):
         make_pod().run({"op": "no such operation"})
 
@@ -232,10 +232,10 @@ def test_lists_are_raw_json(api, cluster):
     assert cluster.items("/api/v1/nodes") == [{"metadata": {"name": "n"}, "strange": True}]
 
 
-def test_a_watch_resumes_after_each_response_until_its_version_expires(api, cluster):
+def test_watch_resumes_until_version_expires(api, cluster):
     node = {"metadata": {"resourceVersion": "1"}}
     bodies = [node | {"items": [node]}, {"type": "DELETED", "object": node}, {"type": "ERROR", "object": {"code": 410}}]
-    api.answers["/api/v1/nodes"] = [(200, body) for body in bodies]
+    api.responses["/api/v1/nodes"] = [(200, body) for body in bodies]
     events = cluster.watch("/api/v1/nodes", within=WITHIN)
     assert [next(events), next(events)] == [("ADDED", node), ("DELETED", node)]
     with pytest.raises(ApiError, match="410"):
@@ -243,41 +243,41 @@ def test_a_watch_resumes_after_each_response_until_its_version_expires(api, clus
 
 
 @pytest.mark.parametrize("response", [(302, {}), (200, [])])
-def test_a_redirect_or_a_foreign_body_is_not_an_empty_list(api, cluster, response):
-    api.answers["/api/v1/nodes"] = [response] * 3
+def test_rejects_redirect_and_non_object_body(api, cluster, response):
+    api.responses["/api/v1/nodes"] = [response] * 3
     with pytest.raises(ApiError):
         cluster.items("/api/v1/nodes")
 
 
-def test_a_busy_server_is_asked_again_and_that_is_counted(api, cluster):
+def test_retries_transient_errors(api, cluster):
     api.objects["/api/v1/nodes"] = {"items": []}
-    api.answers["/api/v1/nodes"] = [(503, {"message": "busy"}), (429, {"message": "slow down"})]
+    api.responses["/api/v1/nodes"] = [(503, {"message": "busy"}), (429, {"message": "slow down"})]
     assert cluster.items("/api/v1/nodes") == []
     assert cluster.retries == 2
 
 
-def test_a_refusal_is_not_asked_again(api, cluster):
-    api.answers["/api/v1/nodes"] = [(403, {"message": "nodes is forbidden"})] * 2
-    with pytest.raises(ApiError, match="us-east-1 said 403: nodes is forbidden"):
+def test_does_not_retry_403(api, cluster):
+    api.responses["/api/v1/nodes"] = [(403, {"message": "nodes is forbidden"})] * 2
+    with pytest.raises(ApiError, match="us-east-1 returned 403: nodes is forbidden"):
         cluster.items("/api/v1/nodes")
     assert len(api.requests) == 1
 
 
-def test_a_server_that_is_not_there_is_told_without_a_library_s_wrapping(api, tmp_path):
+def test_connection_error_is_unwrapped(api, tmp_path):
     handle = api.handle(tmp_path)
     path = tmp_path / "kubeconfig"
     path.write_text(path.read_text().replace(str(api.port), "1"))
-    with pytest.raises(ApiError, match=r"did not answer: .*Connection refused") as caught:
+    with pytest.raises(ApiError, match=r"did not respond: .*Connection refused") as caught:
         Cluster(handle).items("/api/v1/nodes")
     assert "Max retries" not in str(caught.value)
 
 
-def test_a_kubeconfig_that_does_not_verify_certificates_is_refused(api, tmp_path):
+def test_rejects_insecure_skip_tls_verify(api, tmp_path):
     handle = api.handle(tmp_path)
     path = tmp_path / "kubeconfig"
-    careless = yaml.safe_load(path.read_text())
-    careless["clusters"][0]["cluster"] |= {"insecure-skip-tls-verify": True}
-    path.write_text(yaml.safe_dump(careless))
+    config = yaml.safe_load(path.read_text())
+    config["clusters"][0]["cluster"] |= {"insecure-skip-tls-verify": True}
+    path.write_text(yaml.safe_dump(config))
     with pytest.raises(KubeconfigError, match="certificates are always verified"):
         Cluster(handle)
 
@@ -291,7 +291,7 @@ def test_a_kubeconfig_that_does_not_verify_certificates_is_refused(api, tmp_path
         ("", "has no contexts"),
     ],
 )
-def test_a_kubeconfig_that_cannot_be_used_is_told_clearly(tmp_path, content, message):
+def test_reports_unusable_kubeconfig(tmp_path, content, message):
     path = tmp_path / "kubeconfig"
     if content is not None:
         path.write_text(content)
@@ -300,16 +300,16 @@ def test_a_kubeconfig_that_cannot_be_used_is_told_clearly(tmp_path, content, mes
     assert str(path) in str(caught.value)
 
 
-def staying(api, heard, codes=(0, 0, 0)):
-    """A command that stays: it takes the program once, then plan after plan, and says how each ended."""
+def staying(api, received, codes=(0, 0, 0)):
+    """Return an exec handler that reads the program once, then serves one request per exit code."""
 
     async def behave(socket):
         expected = len(agent_program()) + PLAN_SIZE
         for code in codes:
-            heard.append(await api.read_stdin(socket, expected))
+            received.append(await api.read_stdin(socket, expected))
             expected = PLAN_SIZE
-            for said in (result_of(code), b"\x1eENDED %d\n" % code):
-                await socket.send_bytes(b"\x01" + said)
+            for chunk in (result_of(code), b"\x1eENDED %d\n" % code):
+                await socket.send_bytes(b"\x01" + chunk)
         await socket.close()
 
     return behave
@@ -319,42 +319,42 @@ def result_of(code):
     return framed_result() if code == 0 else b""
 
 
-def test_an_agent_that_stays_is_asked_again_over_the_same_stream(api, cluster):
-    heard = []
-    api.behave = staying(api, heard)
+def test_reuses_persistent_stream(api, cluster):
+    received = []
+    api.behave = staying(api, received)
     assert [agent(cluster).operations for _ in range(3)] == [({"ok": 1},)] * 3
-    assert (len(api.execs), len(heard)) == (1, 3)
+    assert (len(api.execs), len(received)) == (1, 3)
     assert cluster.retries == 0
 
 
-def test_a_plan_that_crashes_is_told_and_does_not_end_the_one_who_runs_it(api, cluster):
-    heard = []
-    api.behave = staying(api, heard, codes=(0, 1, 0))
+def test_persistent_stream_survives_crash(api, cluster):
+    received = []
+    api.behave = staying(api, received, codes=(0, 1, 0))
     agent(cluster)
-    with pytest.raises(AgentCrashed, match="ended with 1"):
+    with pytest.raises(AgentCrashed, match="exited with code 1"):
         agent(cluster)
     assert agent(cluster).operations == ({"ok": 1},)
     assert len(api.execs) == 1
 
 
-def test_an_agent_that_went_away_meanwhile_is_started_again_and_counted(api, cluster):
-    heard = []
-    api.behave = staying(api, heard, codes=(0,))
+def test_restarts_exited_agent(api, cluster):
+    received = []
+    api.behave = staying(api, received, codes=(0,))
     agent(cluster)
-    again = agent(cluster)
-    assert (again.retries, cluster.retries, len(api.execs)) == (1, 1, 2)
+    second = agent(cluster)
+    assert (second.retries, cluster.retries, len(api.execs)) == (1, 1, 2)
 
 
 @pytest.mark.parametrize("unread", [b"", b"\n", b"enough\n\n"])
-def test_the_boot_code_runs_a_plan_whatever_was_said_to_the_agent_before_and_ends_with_its_input(unread):
+def test_boot_skips_stale_input_and_exits_on_eof(unread):
     plan = json.dumps({"deadline": 3, "control": None, "operations": []}).encode()
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, *COMMAND[1:]],
         input=agent_program() + unread + framed(plan),
         capture_output=True,
         timeout=20,
         check=False,
     )
-    assert (done.returncode, done.stderr) == (0, b"")
-    assert done.stdout.count(b"\x1eRESULT ") == 1
-    assert done.stdout.endswith(b"\n\x1eENDED 0\n")
+    assert (result.returncode, result.stderr) == (0, b"")
+    assert result.stdout.count(b"\x1eRESULT ") == 1
+    assert result.stdout.endswith(b"\n\x1eENDED 0\n")

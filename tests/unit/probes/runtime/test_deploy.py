@@ -1,4 +1,4 @@
-"""Probe pods come, listen and go; what belongs to others, or to a run that is alive, is never touched."""
+"""The lifecycle of probe pods, and the RBAC preflight check."""
 
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -37,7 +37,7 @@ def stop(cluster, probe_set):
         cluster.local.run({"op": "stop", "name": pod.listener_name})
 
 
-def test_every_ready_node_gets_its_probes_and_their_listeners_answer(mesh, cluster):
+def test_deploys_on_every_ready_node(mesh, cluster):
     probe_set = deploy.deploy(mesh, per_node=2)
     try:
         assert [(pod.node, pod.on_host) for pod in probe_set.pods] == [
@@ -52,7 +52,7 @@ def test_every_ready_node_gets_its_probes_and_their_listeners_answer(mesh, clust
         stop(cluster, probe_set)
 
 
-def test_listeners_are_started_again_after_a_reboot(mesh, cluster):
+def test_restore_restarts_listeners(mesh, cluster):
     probe_set = deploy.deploy(mesh)
     stop(cluster, probe_set)
     restored = deploy.restore(mesh, probe_set)
@@ -63,14 +63,14 @@ def test_listeners_are_started_again_after_a_reboot(mesh, cluster):
         stop(cluster, restored)
 
 
-def test_a_node_that_is_not_ready_is_a_gap(mesh, cluster):
+def test_unready_node_is_a_gap(mesh, cluster):
     cluster.collections["/api/v1/nodes"].append(node("east-3", ready="Unknown"))
-    placed = deploy.place(mesh)
-    assert {pod.node for pod in placed.pods} == {"east-1", "east-2"}
-    assert [gap.subject for gap in placed.gaps] == ["probe pods on node east-3"]
+    probe_set = deploy.place(mesh)
+    assert {pod.node for pod in probe_set.pods} == {"east-1", "east-2"}
+    assert [gap.subject for gap in probe_set.gaps] == ["probe pods on node east-3"]
 
 
-def test_a_refused_host_probe_leaves_the_others_alone(mesh, cluster, monkeypatch):
+def test_rejected_host_probe_is_a_gap(mesh, cluster, monkeypatch):
     create = cluster.create
 
     def refuse_host(path, body):
@@ -79,22 +79,22 @@ def test_a_refused_host_probe_leaves_the_others_alone(mesh, cluster, monkeypatch
         return create(path, body)
 
     monkeypatch.setattr(cluster, "create", refuse_host)
-    placed = deploy.place(mesh)
-    assert not placed.on_hosts()
-    assert len(placed.on_pods()) == 2
-    assert "violates PodSecurity" in placed.gaps[0].error
+    probe_set = deploy.place(mesh)
+    assert not probe_set.on_hosts()
+    assert len(probe_set.on_pods()) == 2
+    assert "violates PodSecurity" in probe_set.gaps[0].error
 
 
-def test_a_pod_that_ends_is_told_with_its_reason(mesh, cluster):
-    placed = deploy.place(mesh)
+def test_reports_termination_reason(mesh, cluster):
+    probe_set = deploy.place(mesh)
     waiting = {"reason": "StartError", "message": "python3: not found"}
     for pod in cluster.collections[PODS]:
         pod["status"] = {"phase": "Failed", "containerStatuses": [{"state": {"terminated": waiting}}]}
-    with pytest.raises(ProbeError, match=r"it has ended .Failed.: StartError: python3: not found"):
-        deploy.wait_ready(mesh, placed, timedelta(seconds=1))
+    with pytest.raises(ProbeError, match=r"the pod terminated .Failed.: StartError: python3: not found"):
+        deploy.wait_ready(mesh, probe_set, timedelta(seconds=1))
 
 
-def test_a_region_without_probes_of_the_set_is_not_waited_for(make_mesh, make_cluster, cluster):
+def test_skips_region_without_pods(make_mesh, make_cluster, cluster):
     other = make_cluster("us-east-2", {"/api/v1/nodes": [], NAMESPACE: {"metadata": {}}})
     other.watch = lambda *_, **__: pytest.fail("there is nothing to wait for")
     mesh = make_mesh(cluster, other)
@@ -103,28 +103,28 @@ def test_a_region_without_probes_of_the_set_is_not_waited_for(make_mesh, make_cl
     assert {pod.region for pod in probe_set.pods} == {"us-east-1"}
 
 
-def test_what_was_made_is_removed_when_nothing_becomes_ready(mesh, cluster, monkeypatch):
-    monkeypatch.setattr(deploy, "_listening", lambda *_: [])
+def test_cleans_up_when_no_pod_is_ready(mesh, cluster, monkeypatch):
+    monkeypatch.setattr(deploy, "_start_region", lambda *_: [])
     with pytest.raises(ProbeError):
         deploy.deploy(mesh)
     assert len(cluster.deleted) == 4
 
 
-def test_a_namespace_that_was_made_is_removed_again(make_mesh, make_cluster):
+def test_removes_created_namespace(make_mesh, make_cluster):
     cluster = make_cluster("us-east-1", {"/api/v1/nodes": [node("east-1")]})
     mesh = make_mesh(cluster)
-    placed = deploy.place(mesh)
-    assert placed.created_namespaces == ("us-east-1",)
-    deploy.remove(mesh, placed)
+    probe_set = deploy.place(mesh)
+    assert probe_set.created_namespaces == ("us-east-1",)
+    deploy.remove(mesh, probe_set)
     assert cluster.deleted[-1] == NAMESPACE
 
 
-def test_removing_touches_only_the_pods_of_the_run(mesh, cluster):
-    placed = deploy.place(mesh)
-    cluster.collections[PODS].append({"metadata": {"name": "stranger"}})
+def test_removes_only_pods_of_the_run(mesh, cluster):
+    probe_set = deploy.place(mesh)
+    cluster.collections[PODS].append({"metadata": {"name": "unowned"}})
     cluster.collections[PODS].append(owned("other-run", hours=1))
-    deploy.remove(mesh, placed)
-    assert sorted(cluster.deleted) == sorted(f"{PODS}/{pod.name}" for pod in placed.pods)
+    deploy.remove(mesh, probe_set)
+    assert sorted(cluster.deleted) == sorted(f"{PODS}/{pod.name}" for pod in probe_set.pods)
 
 
 def owned(name, hours=None, run="another"):
@@ -135,24 +135,24 @@ def owned(name, hours=None, run="another"):
     return {"metadata": metadata, "spec": {}, "status": {"phase": "Running"}}
 
 
-def test_the_sweep_takes_expired_pods_and_nothing_else(mesh, cluster):
+def test_deletes_only_expired_owned_pods(mesh, cluster):
     cluster.collections[PODS] = [
         owned("crashed", hours=-1),
         owned("alive", hours=1),
         owned("undated"),
-        {"metadata": {"name": "stranger", "annotations": {deploy.EXPIRES: "2020-01-01T00:00:00Z"}}},
+        {"metadata": {"name": "unowned", "annotations": {deploy.EXPIRES: "2020-01-01T00:00:00Z"}}},
     ]
     assert deploy.sweep(mesh) == ("us-east-1/meshproof/crashed", "us-east-1/meshproof/undated")
     assert cluster.deleted == [f"{PODS}/crashed", f"{PODS}/undated"]
 
 
-def test_the_sweep_takes_a_namespace_that_a_crashed_run_made(mesh, cluster):
+def test_deletes_expired_namespace(mesh, cluster):
     cluster.collections[PODS] = []
     cluster.collections[NAMESPACE] = owned("meshproof", hours=-1)
     assert deploy.sweep(mesh) == ("us-east-1/meshproof",)
 
 
-def test_pod_probes_stay_within_the_restricted_policy(mesh):
+def test_pod_probe_meets_restricted_profile(mesh):
     pod = ProbePod("us-east-1", "east-1", "meshproof", "p", on_host=False)
     spec = deploy.pod_manifest(mesh.fleet, pod, "run", "2026-11-22T10:00:00+00:00")["spec"]
     security = spec["containers"][0]["securityContext"]
@@ -165,7 +165,7 @@ def test_pod_probes_stay_within_the_restricted_policy(mesh):
     assert "hostNetwork" not in spec
 
 
-def test_host_probes_run_on_every_node_with_one_capability(mesh):
+def test_host_probe_has_only_net_raw(mesh):
     pod = ProbePod("us-east-1", "east-1", "meshproof", "p", on_host=True)
     spec = deploy.pod_manifest(mesh.fleet, pod, "run", "2026-11-22T10:00:00+00:00")["spec"]
     assert spec["hostNetwork"] is True
@@ -174,11 +174,11 @@ def test_host_probes_run_on_every_node_with_one_capability(mesh):
     assert "sysctls" not in spec["securityContext"]
 
 
-def test_without_leave_no_probe_uses_the_nodes_network(make_mesh, cluster):
+def test_host_probes_require_capability(make_mesh, cluster):
     assert not deploy.place(make_mesh(cluster, capabilities=())).on_hosts()
 
 
-def test_pull_secret_and_image_are_the_user_s(mesh):
+def test_uses_configured_image_and_pull_secret(mesh):
     fleet = replace(mesh.fleet, probe_image="registry.example/python:3.12", probe_pull_secret="pull")
     pod = ProbePod("us-east-1", "east-1", "meshproof", "p", on_host=False)
     spec = deploy.pod_manifest(fleet, pod, "run", "")["spec"]
@@ -187,16 +187,16 @@ def test_pull_secret_and_image_are_the_user_s(mesh):
 
 
 @pytest.mark.parametrize("name", ["node-1", "ip-10-0-1-11.ec2.internal", "n" * 80, "UPPER.case"])
-def test_pod_names_are_host_names_and_tell_the_run(name):
-    made = deploy.pod_name("20261122T090000Z-demo-abc123", name, "host")
-    assert len(made) <= 63
-    assert made == made.lower()
-    assert "." not in made
-    assert "abc123" in made
-    assert made != deploy.pod_name("20261122T090000Z-demo-abc123", name + "x", "host")
+def test_pod_names_are_unique_dns_labels(name):
+    pod_name = deploy.pod_name("20261122T090000Z-demo-abc123", name, "host")
+    assert len(pod_name) <= 63
+    assert pod_name == pod_name.lower()
+    assert "." not in pod_name
+    assert "abc123" in pod_name
+    assert pod_name != deploy.pod_name("20261122T090000Z-demo-abc123", name + "x", "host")
 
 
-def test_a_long_run_id_is_a_valid_label():
+def test_long_run_id_is_valid_label():
     label = deploy.run_label("20261122T090000Z-" + "x" * 60 + "-abc123")
     assert len(label) <= 63
     assert label.endswith("abc123")
@@ -212,12 +212,12 @@ def calico_pods(cluster):
     cluster.collections["/api/v1/pods"] = [{"metadata": metadata, "status": {"phase": "Running"}}]
 
 
-def test_preflight_passes_where_everything_is_allowed(mesh, calico_pods):
+def test_preflight_passes(mesh, calico_pods):
     preflight.check(mesh)
 
 
 @pytest.mark.parametrize(
-    ("denied", "told"),
+    ("denied", "message"),
     [
         (("list", "nodes"), "list nodes at the cluster scope"),
         (("list", "ippools"), "list ippools.crd.projectcalico.org at the cluster scope"),
@@ -226,16 +226,16 @@ def test_preflight_passes_where_everything_is_allowed(mesh, calico_pods):
         (("list", "pods"), "list pods at the cluster scope"),
     ],
 )
-def test_preflight_names_the_missing_rule_and_what_to_do(mesh, cluster, calico_pods, denied, told):
+def test_preflight_names_permission_and_remedy(mesh, cluster, calico_pods, denied, message):
     cluster.denied.add(denied)
     with pytest.raises(MissingPermissions) as caught:
         preflight.check(mesh)
-    assert told in str(caught.value)
+    assert message in str(caught.value)
     assert "--calico-namespace kube-system | kubectl --context us-east-1 apply -f -" in str(caught.value)
 
 
 @pytest.mark.parametrize("namespace", ["kube-system", "calico-system"])
-def test_the_remedy_grants_permissions_where_calico_runs(mesh, cluster, calico_pods, namespace, pytestconfig, capsys):
+def test_remedy_uses_calico_namespace(mesh, cluster, calico_pods, namespace, pytestconfig, capsys):
     """Real-Calico case 13: installed from its manifest, Calico has no namespace calico-system."""
     cluster.collections["/api/v1/pods"][0]["metadata"]["namespace"] = namespace
     cluster.denied_in.add(("create", "pods/exec", namespace))
@@ -245,11 +245,11 @@ def test_the_remedy_grants_permissions_where_calico_runs(mesh, cluster, calico_p
     file = str(pytestconfig.rootpath / "environments/minimal.yaml")
     assert main([word.replace("FILE", file) for word in remedy.partition("|")[0].split()[1:]]) == 0
     applied = capsys.readouterr().out
-    places = {found["metadata"].get("namespace") for found in yaml.safe_load_all(applied)}
-    assert places == {None, "meshproof", "kube-system", namespace}
+    namespaces = {resource["metadata"].get("namespace") for resource in yaml.safe_load_all(applied)}
+    assert namespaces == {None, "meshproof", "kube-system", namespace}
 
 
-def test_a_missing_namespace_that_may_be_made_is_no_problem(mesh, cluster, calico_pods):
+def test_missing_namespace_requires_create(mesh, cluster, calico_pods):
     del cluster.collections[NAMESPACE]
     preflight.check(mesh)
     cluster.denied.add(("create", "namespaces"))
@@ -257,14 +257,14 @@ def test_a_missing_namespace_that_may_be_made_is_no_problem(mesh, cluster, calic
         preflight.check(mesh)
 
 
-def test_preflight_asks_for_disruption_only_where_it_is_allowed(make_mesh, cluster, calico_pods):
+def test_disruption_permissions_are_conditional(make_mesh, cluster, calico_pods):
     cluster.denied_in.add(("delete", "pods", "kube-system"))
     preflight.check(make_mesh(cluster))
     with pytest.raises(MissingPermissions, match="delete pods in namespace kube-system"):
         preflight.check(make_mesh(cluster, capabilities=(Capability.DISRUPTION,)))
 
 
-def test_preflight_asks_about_the_cni_that_is_there(make_mesh, cluster):
+def test_preflight_checks_configured_cni(make_mesh, cluster):
     cluster.denied.add(("list", "ippools"))
     mesh = make_mesh(cluster)
     mesh.fleet = replace(mesh.fleet, plan=replace(mesh.fleet.plan, cni=Cni.CILIUM_CLUSTERMESH))

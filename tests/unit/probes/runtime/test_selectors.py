@@ -36,28 +36,28 @@ def add(cluster, path, spec):
 
 
 def create_database_pod(mesh):
-    actor = pods.new_actor(mesh.fleet, "us-east-1", "node", DATABASE)
-    return actor.pod, pods.enter(mesh, ProbeSet("run", "meshproof", "", ()), [actor], [])[1]
+    test_pod = pods.new_actor(mesh.fleet, "us-east-1", "node", DATABASE)
+    return test_pod.pod, pods.enter(mesh, ProbeSet("run", "meshproof", "", ()), [test_pod], [])[1]
 
 
 @pytest.mark.parametrize("path", SELECTING)
-def test_what_would_select_the_pod_is_named_and_nothing_is_created(mesh, cluster, path):
+def test_matching_selector_blocks_creation(mesh, cluster, path):
     add(cluster, path, SELECTING[path])
-    named = f"{path.rpartition('/')[2]}/db in namespace meshproof would select"
-    with pytest.raises(ProbeError, match=named):
+    message = f"{path.rpartition('/')[2]}/db in namespace meshproof would select"
+    with pytest.raises(ProbeError, match=message):
         preflight.check(mesh)
-    assert named in create_database_pod(mesh)[1][0].error
+    assert message in create_database_pod(mesh)[1][0].error
     assert not cluster.created
 
 
-def test_nothing_is_created_where_selectors_cannot_be_read(mesh, cluster):
+def test_unreadable_selectors_block_creation(mesh, cluster):
     cluster.collections["/api/v1/namespaces/meshproof/services"] = ApiError("us-east-1", "GET", 403, "forbidden")
     assert create_database_pod(mesh)[1]
     assert not cluster.created
 
 
 @pytest.mark.parametrize("selector", [None, {}, LABELS | {"tier": "other"}])
-def test_beside_other_services_the_pod_is_created_and_is_never_ready(mesh, cluster, selector):
+def test_unselected_pod_is_created_with_readiness_gate(mesh, cluster, selector):
     add(cluster, "/api/v1/{}/services", {"selector": selector})
     preflight.check(mesh)
     create_database_pod(mesh)
@@ -66,7 +66,7 @@ def test_beside_other_services_the_pod_is_created_and_is_never_ready(mesh, clust
     assert "ownerReferences" not in pod["metadata"]
 
 
-def test_a_temporary_policy_selects_one_pod_and_is_deleted_on_interrupt(mesh, cluster):
+def test_temporary_policy_is_scoped_and_deleted_on_interrupt(mesh, cluster):
     pod, _ = create_database_pod(mesh)
     cluster.collections[deploy.pod_path(pod)] = created = cluster.created.pop()[1]
     with pytest.raises(KeyboardInterrupt), isolated(mesh, [pod]):

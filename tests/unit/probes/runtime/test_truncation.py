@@ -1,4 +1,4 @@
-"""Output that did not arrive completely is an error of the transport, whatever the status says."""
+"""Truncated output is a transport error, regardless of the exit status."""
 
 from contextlib import nullcontext
 from dataclasses import replace
@@ -34,13 +34,13 @@ def cluster(api, tmp_path):
 
 def shell(pod, script, keep=None):
     def run(command):
-        done = pod.exec("", "", command, within=WITHIN)
-        return replace(done, stdout=done.stdout[:keep])
+        result = pod.exec("", "", command, within=WITHIN)
+        return replace(result, stdout=result.stdout[:keep])
 
     return run_to_completion("east/pod", ["/bin/sh", "-c", script, "sh", "argument"], run)
 
 
-def test_a_script_keeps_its_arguments_output_and_exit_code(pod):
+def test_script_keeps_arguments_output_and_exit_code(pod):
     assert shell(pod, 'printf "$1"; echo why >&2; exit 3 # comment') == Completed(3, b"argument", b"why\n")
 
 
@@ -50,12 +50,12 @@ def test_truncated_output_is_an_error(pod, keep):
         shell(pod, "echo one; echo two", keep)
 
 
-def test_a_killed_script_is_an_error(pod):
+def test_killed_script_is_an_error(pod):
     with pytest.raises(ExecFailed, match="exit code 137"):
         shell(pod, "echo one; sh -c 'kill -9 $$'")
 
 
-def test_every_script_in_a_pod_is_checked(api, cluster):
+def test_cluster_exec_detects_truncation(api, cluster):
     api.behave = api.finish(0, b"one\n")
     with pytest.raises(ExecFailed, match="incomplete output"):
         cluster.exec("a", "b", ["sh", "-c", "echo one; echo two"], within=WITHIN)
@@ -67,18 +67,18 @@ def read_log(cluster, last, lines):
 
 
 @pytest.mark.parametrize("lines", [[], LOG[:1], LOG[:2], [*LOG[:2], LOG[2][:-2]]])
-def test_a_log_that_ends_before_its_last_line_is_an_error(cluster, lines):
+def test_truncated_log_is_an_error(cluster, lines):
     with pytest.raises(ApiError, match="truncated"):
         read_log(cluster, LOG[2], lines)
 
 
-def test_a_log_may_be_empty_grow_or_rotate(cluster):
+def test_log_may_be_empty_grow_or_rotate(cluster):
     assert read_log(cluster, "", []) == ""
     assert read_log(cluster, LOG[2], LOG[:3]) == "down\nup\ndown\n"
     assert read_log(cluster, LOG[2], LOG[3:]) == "up\n"
 
 
-def test_a_read_that_resets_counters_is_not_retried(api, cluster):
+def test_take_counters_is_not_retried(api, cluster):
     api.exec_status = 500
     with pytest.raises(ExecFailed):
         run_agent(cluster, "a", "b", [{"op": "take_counters", "name": "listeners"}], within=WITHIN)
@@ -96,7 +96,7 @@ def test_database_facts_from_a_failed_tunnel_are_discarded(monkeypatch, second):
         assert database.observe_database(MagicMock(), Mock()) is facts[1]
 
 
-def test_a_packet_whose_sender_failed_is_not_lost():
-    survey, throw = _Survey(MagicMock(), MagicMock()), Mock()
-    refused = survey._refusals({throw.sender: ExecFailed("the stream broke")}, [throw])
-    assert survey._told(throw, refused, {throw.pod: set()}, {}).arrived is None
+def test_send_failure_is_not_packet_loss():
+    survey, packet = _Survey(MagicMock(), MagicMock()), Mock()
+    errors = survey._refusals({packet.sender: ExecFailed("the stream broke")}, [packet])
+    assert survey._told(packet, errors, {packet.pod: set()}, {}).arrived is None

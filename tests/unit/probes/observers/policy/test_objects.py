@@ -245,7 +245,7 @@ def placed(make_mesh, make_cluster):
     clusters[0].local.run(*({"op": "stop", "name": name} for name in names))
 
 
-def without_answers(execute, *args, answer=None, **options):
+def without_answers(execute, *args, on_stdout=None, **options):
     """The double of a pod ends its program's input at once, and so whatever waits for an answer."""
     return execute(*args, **options)
 
