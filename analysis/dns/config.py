@@ -1,4 +1,4 @@
-"""NET-DNS: are the clusters' DNS servers told the right things about each other?"""
+"""Verify the CoreDNS configuration that forwards zones between clusters (NET-DNS)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from graphlib import CycleError, TopologicalSorter
 from ipaddress import IPv4Address
 
 from analysis.core.cache import once
-from analysis.core.formatting import count, file_first, listed
+from analysis.core.formatting import count, listed
 from analysis.core.plan import Plan, RegionPlan
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude
@@ -31,24 +31,23 @@ from analysis.parsers.corefile import Corefile
 CLUSTER_DOMAIN = "cluster.local"
 SERVICE_DOMAIN = f"svc.{CLUSTER_DOMAIN}"
 ANSWERED = ("NOERROR", "NXDOMAIN")
-"""Codes by which a server shows that it knows what it says."""
+"""Response codes that show that a query reached a server for the zone."""
 
 SPARE_UPSTREAMS = 2
-"""So many nodes must be asked that the loss of one leaves another."""
 
 
 def namespace_of(plan: Plan, region: str) -> str:
-    """The namespace that a region shares with the others: that of its database, named like the region by default."""
+    """Return the namespace that a region exposes to the others: the database's, or else the region's name."""
     return plan.database.namespace(region) if plan.database else region
 
 
 def zone_of(plan: Plan, region: str) -> str:
-    """The zone of that namespace."""
+    """Return the region's DNS zone, NAMESPACE.svc.cluster.local."""
     return f"{namespace_of(plan, region)}.{SERVICE_DOMAIN}"
 
 
 def judge_zones(plan: Plan, dns: Dns) -> Verdict:
-    """NET-DNS-001: every cluster forwards the zones of exactly the other regions, and to nobody outside."""
+    """Verify that every cluster forwards exactly the zones of the other regions (NET-DNS-001)."""
     corefiles = _corefiles(dns)
     violations: list[Finding] = []
     gaps = _unread(plan, dns)
@@ -59,177 +58,164 @@ def judge_zones(plan: Plan, dns: Dns) -> Verdict:
         planned = {zone_of(plan, other.name): other.name for other in plan.others(region.name)}
         forwarded = _zones_of_clusters(corefile)
         for zone, owner in planned.items():
-            found = handling(corefile, f"name.{zone}")
-            if found.zone != zone and not (found.forward and found.forward.base == zone):
-                # It may stand in what is imported from where nobody has looked.
+            match = handling(corefile, f"name.{zone}")
+            if match.zone != zone and not (match.forward and match.forward.base == zone):
+                # An unread import may define the zone.
                 (gaps if corefile.unread else violations).append(
                     Finding(
                         f"cluster {region.name}: zone {zone}",
                         f"to be forwarded to {owner}",
-                        "no server block has it",
-                        _fate(found),
+                        "no server block",
+                        _fate(match),
                     )
                 )
-            elif found.forward is None:
+            elif match.forward is None:
                 violations.append(
-                    Finding(f"cluster {region.name}: zone {zone}", f"to be forwarded to {owner}", _fate(found))
+                    Finding(f"cluster {region.name}: zone {zone}", f"to be forwarded to {owner}", _fate(match))
                 )
         violations += [
             Finding(
                 f"cluster {region.name}: zone {zone}",
                 f"only the zones {listed(sorted(planned))} to be forwarded",
-                f"forwarded too ({found.forward.position})",
+                f"unplanned forward at {match.forward.position}",
             )
-            for zone, found in forwarded.items()
+            for zone, match in forwarded.items()
             if zone not in planned and zone != zone_of(plan, region.name)
         ]
     return conclude(
         expected="every cluster forwards the zones of exactly the other regions",
         examined=len(corefiles),
-        what="DNS configurations",
+        what="Corefiles",
         violations=violations,
         gaps=gaps + _unread_imports(dns),
-        remedy=file_first(
-            "database.namespaces",
-            "add a server block for each other region's zone in ConfigMap kube-system/coredns, or coredns-custom",
-        ),
     )
 
 
 def judge_own_zone(plan: Plan, dns: Dns) -> Verdict:
-    """NET-DNS-002: no cluster forwards its own zone, and no question goes round in a circle of clusters."""
+    """Verify that no cluster forwards its own zone and that there is no forwarding loop (NET-DNS-002)."""
     corefiles = _corefiles(dns)
     violations: list[Finding] = []
     warnings: list[str] = []
     for region in plan.regions:
         zone = zone_of(plan, region.name)
         corefile = corefiles.get(region.name)
-        handled = handling(corefile, f"name.{zone}") if corefile else None
-        found = handled.forward if handled else None
-        if found and handled and handled.authority and handled.authority.name == "kubernetes":
+        match = handling(corefile, f"name.{zone}") if corefile else None
+        forward = match.forward if match else None
+        if forward and match and match.authority and match.authority.name == "kubernetes":
             warnings.append(
-                f"cluster {region.name}: names of its own zone that nobody has are asked of {_named(found)}, because "
-                f"`fallthrough` of the kubernetes plugin ({handled.authority.position}) names no zones"
+                f"cluster {region.name}: queries for nonexistent names in its own zone are forwarded to "
+                f"{_named(forward)}, because `fallthrough` of the kubernetes plugin ({match.authority.position}) "
+                "is not limited to specific zones"
             )
-        elif found:
+        elif forward:
             violations.append(
                 Finding(
                     f"cluster {region.name}: its own zone {zone}",
-                    "to be answered by the kubernetes plugin",
-                    f"forwarded to {_named(found)} ({found.position})",
-                    "the cluster does not find its own pods, or only by way of others",
+                    "to be served by the kubernetes plugin",
+                    f"forwarded to {_named(forward)} ({forward.position})",
+                    "local pod names do not resolve, or depend on another DNS server",
                 )
             )
     violations += _circles(plan, dns, corefiles)
     return conclude(
         expected="no cluster forwards queries for existing names of its own zone, and there is no forwarding loop",
         examined=len(corefiles),
-        what="DNS configurations",
+        what="Corefiles",
         violations=violations,
         gaps=_unread(plan, dns, "frontends") + _unread_imports(dns),
         warnings=warnings,
-        remedy=file_first("database.namespaces", "leave a region's own zone out of its Corefile"),
     )
 
 
 def judge_spelling(plan: Plan, dns: Dns) -> Verdict:
-    """NET-DNS-003: every forwarded zone of a cluster is named like a namespace that is there, in the right cluster."""
-    corefiles, there = _corefiles(dns), {region: set(names) for region, names in dns.namespaces}
+    """Verify that every forwarded zone matches an existing namespace of its region (NET-DNS-003)."""
+    corefiles, namespaces = _corefiles(dns), {region: set(names) for region, names in dns.namespaces}
     owners = {namespace_of(plan, region.name): region.name for region in plan.regions}
     violations: list[Finding] = []
     gaps: list[Finding] = []
     examined = 0
     for region, corefile in corefiles.items():
-        for zone, found in _zones_of_clusters(corefile).items():
+        for zone, rule in _zones_of_clusters(corefile).items():
             examined += 1
             name = zone.removesuffix(SERVICE_DOMAIN).rstrip(".").rpartition(".")[2]
-            where = f"cluster {region}: zone {zone} ({found.address.position})"
+            subject = f"cluster {region}: zone {zone} ({rule.address.position})"
             owner = owners.get(name)
             if owner is None:
-                observed = f"no region shares a namespace {name!r}{did_you_mean(name, owners)}"
-                violations.append(Finding(where, "to be named like a namespace of another region", observed))
-            elif owner not in there:
-                gaps.append(Finding(where, f"the namespaces of {owner} to be observed", "nothing was observed"))
-            elif name not in there[owner]:
+                observed = f"namespace {name!r} is not planned for any region{did_you_mean(name, owners)}"
+                violations.append(Finding(subject, "to match the namespace of another region", observed))
+            elif owner not in namespaces:
+                gaps.append(Finding(subject, f"the namespaces of {owner} to be observed", "nothing was observed"))
+            elif name not in namespaces[owner]:
                 observed = f"{owner} has no namespace {name!r}"
-                violations.append(Finding(where, "to be named like a namespace that exists", observed))
+                violations.append(Finding(subject, "to match an existing namespace", observed))
     return conclude(
-        expected="every forwarded zone is named like a namespace that exists in the cluster that it stands for",
+        expected="every forwarded zone matches an existing namespace of its region",
         examined=examined,
         what="forwarded zones",
         violations=violations,
         gaps=gaps or _unread(plan, dns, "namespaces") + _unread_imports(dns),
-        remedy=file_first(
-            "database.namespaces",
-            "spell zones as the namespaces: a name that no zone holds is asked of the wrong server",
-        ),
     )
 
 
 def judge_lasting(plan: Plan, dns: Dns) -> Verdict:
-    """NET-DNS-016: what clusters forward to each other stands where no restart of a node takes it away.
-
-    A ConfigMap that belongs to k3s has its first content again as soon as one of the servers starts; the add-on
-    manager resets its own periodically.
-    """
-    passing = {(region, found.zone): reconciler for region, found, reconciler in _passing(plan, dns)}
-    forwards = [(region.name, found) for region, _, found in _planned_forwards(plan, dns)]
+    """Verify that no controller reverts the ConfigMap that forwards remote zones (NET-DNS-016)."""
+    reconciled = {(region, rule.zone): reconciler for region, rule, reconciler in _passing(plan, dns)}
+    forwards = [(region.name, rule) for region, _, rule in _planned_forwards(plan, dns)]
     return conclude(
-        expected="zones of other clusters are forwarded by what a restart of a node leaves as it is",
+        expected="remote zones are forwarded in a ConfigMap that neither k3s nor the add-on manager overwrites",
         examined=len(forwards),
-        what="forwards",
+        what="forwarded zones",
         violations=[
             Finding(
-                f"cluster {region}: zone {found.zone} ({found.forward.position})",
-                "to be forwarded after a restart too",
-                f"it stands in a ConfigMap that {passing[region, found.zone]} overwrites",
-                "the zone is lost with the next restart, upgrade or reconciliation, whoever causes it",
+                f"cluster {region}: zone {rule.zone} ({rule.forward.position})",
+                "a persistent server block",
+                f"defined in a ConfigMap that {reconciled[region, rule.zone]} overwrites",
+                "the next restart, upgrade or reconciliation removes the server block",
             )
-            for region, found in forwards
-            if (region, found.zone) in passing
+            for region, rule in forwards
+            if (region, rule.zone) in reconciled
         ],
         gaps=_unread(plan, dns),
-        remedy="move these server blocks into ConfigMap kube-system/coredns-custom, under a key that ends in .server",
     )
 
 
 def judge_servers(plan: Plan, dns: Dns) -> Verdict:
-    """NET-DNS-004: the DNS configuration parses, servers are ready, and none has refused it."""
+    """Verify that the Corefile is valid and that the DNS servers are Ready and accept it (NET-DNS-004)."""
     violations: list[Finding] = []
     warnings: list[str] = []
     for region, corefile in _corefiles(dns).items():
         for problem in corefile.problems:
             if problem.fatal:
-                where, cause = f"cluster {region}: {problem.position}", "a server that starts now will not come up"
-                violations.append(Finding(where, "a configuration that CoreDNS accepts", problem.text, cause))
+                subject, cause = f"cluster {region}: {problem.position}", "CoreDNS cannot start with this Corefile"
+                violations.append(Finding(subject, "a configuration that CoreDNS accepts", problem.text, cause))
             else:
                 warnings.append(f"cluster {region}: {problem}")
-    lost: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
-    for region, found, reconciler in _passing(plan, dns):
-        lost[region, reconciler].append(found.zone)
+    zones_at_risk: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
+    for region, rule, reconciler in _passing(plan, dns):
+        zones_at_risk[region, reconciler].append(rule.zone)
     warnings += [
         f"cluster {region}: {reconciler} overwrites its ConfigMap, and then {listed(zones)} "
         f"{'is' if len(zones) == 1 else 'are'} no longer forwarded (see NET-DNS-016)"
-        for (region, reconciler), zones in lost.items()
+        for (region, reconciler), zones in zones_at_risk.items()
     ]
     served = {server.region for server in dns.servers}
-    unseen = {gap.region for gap in dns.gaps if gap.concerns("servers")}
+    unobserved = {gap.region for gap in dns.gaps if gap.concerns("servers")}
     violations += [
-        Finding(f"cluster {region.name}", "pods that serve DNS", "there is none")
+        Finding(f"cluster {region.name}", "pods with the label k8s-app=kube-dns", "no DNS pods")
         for region in plan.regions
-        if region.name not in served | unseen
+        if region.name not in served | unobserved
     ]
     for server in dns.servers:
-        where = f"DNS server {server.region}/{server.pod}"
+        subject = f"DNS server {server.region}/{server.pod}"
         if not server.ready:
             restarts = f", restarted {count(server.restarts, 'time')}" if server.restarts else ""
-            violations.append(Finding(where, "to be Ready", f"it is not{restarts}", next(iter(server.errors), None)))
+            violations.append(Finding(subject, "to be Ready", f"not Ready{restarts}", next(iter(server.errors), None)))
         elif server.errors:
             violations.append(
-                Finding(where, "to run with its configuration", server.errors[0], "it goes on with the former one")
+                Finding(subject, "to load the Corefile", server.errors[0], "CoreDNS still uses the previous Corefile")
             )
     return conclude(
-        expected="the DNS configuration of every cluster parses, and its servers run with it",
+        expected="every Corefile is valid, and the DNS servers are Ready and log no rejection of it",
         examined=len(dns.servers),
         what="DNS servers",
         violations=violations,
@@ -239,212 +225,206 @@ def judge_servers(plan: Plan, dns: Dns) -> Verdict:
 
 
 def judge_targets(plan: Plan, dns: Dns) -> Verdict:
-    """NET-DNS-005: zones are forwarded to where the other cluster's DNS can be asked now, and there it answers."""
+    """Verify that every upstream is a current DNS address of the remote cluster and responds (NET-DNS-005)."""
     violations: list[Finding] = []
     gaps: list[Finding] = []
     examined = 0
-    heard = _heard(dns)
-    for region, other, found in _planned_forwards(plan, dns):
-        where = f"cluster {region.name}: zone {found.zone} ({found.forward.position})"
+    direct = _heard(dns)
+    for region, other, rule in _planned_forwards(plan, dns):
+        subject = f"cluster {region.name}: zone {rule.zone} ({rule.forward.position})"
         usable = {(frontend.address, frontend.port) for frontend in _frontends(plan, dns, other.name)}
         if not usable:
-            gaps.append(Finding(where, f"the DNS addresses of {other.name} to be observed", "none was found"))
-        protocol = ProbeProtocol.TCP if found.forward.force_tcp else ProbeProtocol.UDP
-        for target in found.forward.targets:
+            gaps.append(Finding(subject, f"the DNS addresses of {other.name} to be observed", "none was found"))
+        protocol = ProbeProtocol.TCP if rule.forward.force_tcp else ProbeProtocol.UDP
+        for target in rule.forward.targets:
             examined += 1
-            shown = _address(target)
+            upstream_address = _address(target)
             if usable and target not in usable and not _unresolved(dns, other.name, target[0]):
-                places = listed(map(_address, sorted(usable)))
+                addresses = listed(map(_address, sorted(usable)))
                 violations.append(
-                    Finding(f"{where} to {shown}", f"a DNS address of {other.name}: {places}", _whose(dns, target))
+                    Finding(
+                        f"{subject} to {upstream_address}",
+                        f"a DNS address of {other.name}: {addresses}",
+                        _whose(dns, target),
+                    )
                 )
                 continue
-            answers = [each for each in heard.get((region.name, target), []) if each.protocol is protocol]
-            good = [answer for answer in answers if answer.code in ANSWERED]
-            if answers and not good:
+            responses = [each for each in direct.get((region.name, target), []) if each.protocol is protocol]
+            definitive = [response for response in responses if response.code in ANSWERED]
+            if responses and not definitive:
                 violations.append(
-                    Finding(f"{where} to {shown}", "to answer when it is asked directly", told(answers[0]))
+                    Finding(
+                        f"{subject} to {upstream_address}", "NOERROR or NXDOMAIN for a direct query", told(responses[0])
+                    )
                 )
-            elif not answers:
-                gaps.append(Finding(f"{where} to {shown}", "to be asked directly", "it was not"))
-        odd = [upstream.text for upstream in found.forward.upstreams if upstream.address is None]
-        violations += [Finding(where, f"addresses of {other.name}", f"forwarded to {text} too") for text in odd]
+            elif not responses:
+                gaps.append(Finding(f"{subject} to {upstream_address}", "a direct query", "not queried"))
+        non_ipv4 = [upstream.text for upstream in rule.forward.upstreams if upstream.address is None]
+        violations += [Finding(subject, f"addresses of {other.name}", f"also forwarded to {text}") for text in non_ipv4]
     return conclude(
-        expected="zones are forwarded to present DNS addresses of the other clusters, and each of these answers",
+        expected="every upstream is a current DNS address of the remote cluster and responds",
         examined=examined,
-        what="forward targets",
+        what="upstreams",
         violations=violations,
         gaps=[*gaps, *_unread(plan, dns, "responses", "frontends")],
-        remedy="compare the Corefile with `kubectl -n kube-system get services` and `get nodes -o wide` over there",
     )
 
 
 def judge_spare_upstreams(plan: Plan, dns: Dns) -> Verdict:
-    """NET-DNS-014: the loss of one node leaves both an upstream to ask and a server that answers behind it.
-
-    A load balancer, and a service address that is routed between clusters, stand for all servers behind them; nodes are
-    asked one by one.
-    """
+    """Verify that neither the upstreams nor the DNS servers depend on a single node (NET-DNS-014)."""
     gaps = _unread(plan, dns, "frontends", "servers")
     violations: list[Finding] = []
     examined = 0
-    for region, other, found in _planned_forwards(plan, dns):
+    for region, other, rule in _planned_forwards(plan, dns):
         frontends = _frontends(plan, dns, other.name)
-        shared = {frontend.address for frontend in frontends if frontend.internal or frontend.balancer}
-        nodes = {frontend.address for frontend in frontends} - shared
-        asked = {address for address, _ in found.forward.targets}
+        virtual_ips = {frontend.address for frontend in frontends if frontend.internal or frontend.balancer}
+        nodes = {frontend.address for frontend in frontends} - virtual_ips
+        upstreams = {address for address, _ in rule.forward.targets}
         examined += 1
         if not frontends:
             gaps.append(Finding(f"cluster {other.name}", f"a DNS address for {region.name}", "none was found"))
             continue
-        if asked & shared or len(asked & nodes) >= SPARE_UPSTREAMS:
+        if upstreams & virtual_ips or len(upstreams & nodes) >= SPARE_UPSTREAMS:
             continue
-        if any(_unresolved(dns, other.name, address) for address in asked):
+        if any(_unresolved(dns, other.name, address) for address in upstreams):
             continue
         violations.append(
             Finding(
-                f"cluster {region.name}: zone {found.zone} ({found.forward.position})",
-                f"several of {count(len(nodes), 'node')} of {other.name} to be asked",
-                f"only {listed(sorted(asked & nodes)) or 'none of them'}",
-                "with that node goes all resolution of the zone",
+                f"cluster {region.name}: zone {rule.zone} ({rule.forward.position})",
+                f"upstreams on at least {SPARE_UPSTREAMS} nodes of {other.name} ({len(nodes)} available)",
+                f"only {listed(sorted(upstreams & nodes))}" if upstreams & nodes else "no upstream is a node address",
+                "a single node failure stops resolution of the zone",
             )
         )
-    unseen = {gap.region for gap in dns.gaps if gap.concerns("servers")}
+    unobserved = {gap.region for gap in dns.gaps if gap.concerns("servers")}
     for region in plan.regions:
         hosts = {server.node for server in dns.servers if server.region == region.name and server.ready}
-        if len(hosts) < SPARE_UPSTREAMS and region.name not in unseen:
+        if len(hosts) < SPARE_UPSTREAMS and region.name not in unobserved:
             violations.append(
                 Finding(
                     f"cluster {region.name}",
-                    "DNS servers that are ready on several nodes",
-                    f"on {listed(sorted(hosts)) or 'none'} only",
-                    "with that node goes all resolution of its names, until a server runs elsewhere",
+                    f"Ready DNS servers on at least {SPARE_UPSTREAMS} nodes",
+                    f"Ready DNS servers only on {listed(sorted(hosts))}" if hosts else "no Ready DNS server",
+                    "a single node failure stops resolution until a DNS pod is rescheduled",
                 )
             )
     return conclude(
-        expected="every forwarded zone has upstreams, and every cluster DNS servers, on several nodes",
+        expected=f"the upstreams of every zone and every cluster's DNS servers span at least {SPARE_UPSTREAMS} nodes",
         examined=examined,
-        what="forwards",
+        what="forwarded zones",
         violations=violations,
         gaps=gaps,
-        remedy="several nodes in `forward`; two replicas of the Deployment coredns, which k3s makes one of",
     )
 
 
 def judge_caches(plan: Plan, dns: Dns) -> Verdict:
-    """NET-DNS-011: answers are not kept for longer than a changed address may take to be seen (T-DNS).
-
-    An answer that the other cluster has kept for a while comes with what is left of its time. So the own cluster keeps
-    the oldest ones for the least time that its cache allows, and not for as long as a fresh one.
-    """
+    """Verify that cached records expire within the DNS change budget (NET-DNS-011)."""
     corefiles, limit = _corefiles(dns), plan.budgets.dns_change.total_seconds()
     violations: list[Finding] = []
-    examined = 0
-    for region, other, found in _planned_forwards(plan, dns):
+    totals: list[int] = []
+    for region, other, rule in _planned_forwards(plan, dns):
         if other.name not in corefiles:
             continue
-        examined += 1
-        name = f"name.{found.zone}"
-        there, here = handling(corefiles[other.name], name), handling(corefiles[region.name], name)
+        name = f"name.{rule.zone}"
+        remote, local = handling(corefiles[other.name], name), handling(corefiles[region.name], name)
         ttl = own_ttl(corefiles[other.name], name)
-        kept_there = kept_for(there.block, ttl, name) if there.block else 0
-        kept_here = kept_for(here.block, 0 if kept_there else ttl, name) if here.block else 0
-        if kept_there + kept_here > limit:
+        remote_s = kept_for(remote.block, ttl, name) if remote.block else 0
+        # A cached record is served with its remaining TTL, so the local cache adds only its minimum TTL.
+        local_s = kept_for(local.block, 0 if remote_s else ttl, name) if local.block else 0
+        totals.append(remote_s + local_s)
+        if remote_s + local_s > limit:
             violations.append(
                 Finding(
-                    f"cluster {region.name}: zone {found.zone}",
-                    f"answers to be kept for at most {limit:g} s",
-                    f"{other.name} may keep them for {kept_there} s, {region.name} for further {kept_here} s",
-                    f"their time to live is {ttl} s, and the caches allow that much",
+                    f"cluster {region.name}: zone {rule.zone}",
+                    f"records cached for at most {limit:g} s",
+                    f"cached for up to {remote_s} s in {other.name} plus {local_s} s in {region.name}",
+                    f"the record TTL ({ttl} s) and the cache settings allow stale records beyond the budget",
                 )
             )
     return conclude(
-        expected=f"a changed address is seen within {limit:g} s, as far as caches are concerned",
-        examined=examined,
-        what="forwards",
+        expected=f"cached records of remote zones expire within {limit:g} s",
+        examined=len(totals),
+        measured=f"cached for at most {max(totals, default=0)} s, budget {limit:g} s",
+        what="forwarded zones",
         violations=violations,
         gaps=_unread(plan, dns),
-        remedy="`cache 10` in the forwarding server blocks; `ttl` of the kubernetes plugin",
     )
 
 
 def told(answer: DnsAnswer) -> str:
-    """What came of a question, in words."""
+    """Format a query result for a finding, such as "NOERROR 10.0.0.1" or "no response (dropped)"."""
     if answer.outcome is not ProbeOutcome.OPEN:
-        words = f"{answer.outcome.value}: {answer.detail}" if answer.detail else answer.outcome.value
-        return f"no answer ({words})"
+        reason = f"{answer.outcome.value}: {answer.detail}" if answer.detail else answer.outcome.value
+        return f"no response ({reason})"
     addresses = f" {listed(sorted(set(answer.addresses)))}" if answer.addresses else ""
     return f"{answer.code}{addresses or (' without an address' if answer.code == 'NOERROR' else '')}"
-
-
-# --- what the configurations come to ------------------------------------------------------------------------------
 
 
 @once
 def _corefiles(dns: Dns) -> dict[str, Corefile]:
     return {
-        found.region: load(
-            found.files, sorted({parse_version(each.version) for each in dns.servers if each.region == found.region})
+        config.region: load(
+            config.files,
+            sorted({parse_version(server.version) for server in dns.servers if server.region == config.region}),
         )
-        for found in dns.configurations
+        for config in dns.configurations
     }
 
 
 def _unread(plan: Plan, dns: Dns, *parts: str) -> list[Finding]:
-    """What is missing of the configurations, and of the named parts beside them."""
-    known = {found.region for found in dns.configurations}
+    """Return the gaps in the configurations and in the given parts of the facts."""
+    known = {config.region for config in dns.configurations}
     gaps = gap_findings(dns.gaps, "configurations", *parts)
-    told_of = {gap.region for gap in dns.gaps if gap.concerns("configurations", *parts)}
+    reported = {gap.region for gap in dns.gaps if gap.concerns("configurations", *parts)}
     return gaps + [
         Finding(f"cluster {region.name}", "its DNS configuration to be observed", "nothing was observed")
         for region in plan.regions
-        if region.name not in known | told_of
+        if region.name not in known | reported
     ]
 
 
 def _unread_imports(dns: Dns) -> list[Finding]:
-    """Imported files that were not read may hold any zone, and any mistake."""
     return [
-        Finding(f"cluster {region}: {position}", "the imported files to be read", "they are in no known ConfigMap")
+        Finding(f"cluster {region}: {position}", "the imported files to be read", "import outside the known ConfigMaps")
         for region, corefile in _corefiles(dns).items()
         for position in corefile.unread
     ]
 
 
 def _zones_of_clusters(corefile: Corefile) -> dict[str, ZoneForward]:
-    """The forwarded zones that lie in the domain of clusters' services, each with its first forward."""
-    found: dict[str, ZoneForward] = {}
+    """Map each forwarded zone in the cluster domain to its first forward."""
+    forwards: dict[str, ZoneForward] = {}
     for forward in zone_forwards(corefile):
         if within(forward.zone, CLUSTER_DOMAIN):
-            found.setdefault(forward.zone, forward)
-    return found
+            forwards.setdefault(forward.zone, forward)
+    return forwards
 
 
 def _planned_forwards(plan: Plan, dns: Dns) -> Iterator[tuple[RegionPlan, RegionPlan, ZoneForward]]:
-    """Each forward of another region's zone: who forwards, whose zone, and the forward."""
+    """Yield (forwarding region, zone owner, forward) for each planned forward that is configured."""
     zones = {region: _zones_of_clusters(corefile) for region, corefile in _corefiles(dns).items()}
     for region, other in plan.ordered_pairs():
-        if found := zones.get(region.name, {}).get(zone_of(plan, other.name)):
-            yield region, other, found
+        if rule := zones.get(region.name, {}).get(zone_of(plan, other.name)):
+            yield region, other, rule
 
 
 def _passing(plan: Plan, dns: Dns) -> Iterator[tuple[str, ZoneForward, str]]:
-    """Forwards of other regions' zones that somebody will take out of their ConfigMap: who forwards, what, and who."""
+    """Yield (region, forward, controller) for each forward in a ConfigMap that a controller overwrites."""
     reconcilers = {
-        c.region: {"coredns": c.reconciler, "coredns-custom": c.custom_reconciler} for c in dns.configurations
+        config.region: {"coredns": config.reconciler, "coredns-custom": config.custom_reconciler}
+        for config in dns.configurations
     }
-    for region, _, found in _planned_forwards(plan, dns):
-        if reconciler := reconcilers[region.name].get(found.forward.position.file.partition("/")[0]):
-            yield region.name, found, reconciler
+    for region, _, rule in _planned_forwards(plan, dns):
+        if reconciler := reconcilers[region.name].get(rule.forward.position.file.partition("/")[0]):
+            yield region.name, rule, reconciler
 
 
-def _fate(found: Handling) -> str:
-    """What becomes of a question that is not forwarded as it should be."""
-    if found.forward:
-        return f"it leaks to {_named(found.forward)}, by the server block of {found.zone!r} ({found.forward.position})"
-    if found.authority:
-        return f"{found.authority.name} answers it as its own, in the server block of {found.zone!r}"
-    return "it is refused" if found.zone is None else f"nobody answers it in the server block of {found.zone!r}"
+def _fate(match: Handling) -> str:
+    if match.forward:
+        return f"queries leak to {_named(match.forward)} via server block {match.zone!r} ({match.forward.position})"
+    if match.authority:
+        return f"the {match.authority.name} plugin of server block {match.zone!r} serves the zone locally"
+    return "queries are refused" if match.zone is None else f"no plugin of server block {match.zone!r} serves the zone"
 
 
 def _named(forward: Forward) -> str:
@@ -452,7 +432,7 @@ def _named(forward: Forward) -> str:
 
 
 def _frontends(plan: Plan, dns: Dns, region: str) -> list[DnsEntrance]:
-    """Where a region's DNS can be asked from other regions."""
+    """Return the DNS frontends of a region that other regions can use."""
     return [
         frontend
         for frontend in dns.frontends
@@ -461,58 +441,57 @@ def _frontends(plan: Plan, dns: Dns, region: str) -> list[DnsEntrance]:
 
 
 def _unresolved(dns: Dns, region: str, address: IPv4Address) -> bool:
-    """Whether it may be a load balancer of that region: one is known by name only, and nobody else has the address."""
+    """Return whether the address may belong to a load balancer of the region whose hostname did not resolve."""
     return any(gap.region == region and "frontends" in gap.parts for gap in dns.gaps) and not any(
         frontend.address == address for frontend in dns.frontends
     )
 
 
 def _heard(dns: Dns) -> Mapping[tuple[str, tuple[IPv4Address, int]], Sequence[DnsAnswer]]:
-    """What targets answered directly, by the region that asked and the target."""
-    heard: defaultdict[tuple[str, tuple[IPv4Address, int]], list[DnsAnswer]] = defaultdict(list)
-    for answer in dns.responses:
-        if answer.direct and answer.outcome is not ProbeOutcome.INCONCLUSIVE:
-            heard[answer.source.region, (answer.server, answer.port)].append(answer)
-    return heard
+    """Group the conclusive direct queries by client region and upstream."""
+    direct: defaultdict[tuple[str, tuple[IPv4Address, int]], list[DnsAnswer]] = defaultdict(list)
+    for response in dns.responses:
+        if response.direct and response.outcome is not ProbeOutcome.INCONCLUSIVE:
+            direct[response.source.region, (response.server, response.port)].append(response)
+    return direct
 
 
-def _owners(dns: Dns, target: tuple[IPv4Address, int], asker: str) -> set[str]:
-    """The regions whose DNS a cluster reaches at that address; its own, where all have the same service range."""
-    found = {frontend.region for frontend in dns.frontends if (frontend.address, frontend.port) == target}
-    return {asker} if asker in found else found
+def _owners(dns: Dns, target: tuple[IPv4Address, int], client_region: str) -> set[str]:
+    """Return the regions that serve DNS at the target. Where service CIDRs overlap, the client's region wins."""
+    regions = {frontend.region for frontend in dns.frontends if (frontend.address, frontend.port) == target}
+    return {client_region} if client_region in regions else regions
 
 
 def _whose(dns: Dns, target: tuple[IPv4Address, int]) -> str:
-    """What is known of an address that is none of those that it should be."""
     address, port = target
-    here = sorted({frontend.region for frontend in dns.frontends if (frontend.address, frontend.port) == target})
-    if here:
-        return f"it is an address of the DNS of {listed(here)}"
+    owners = sorted({frontend.region for frontend in dns.frontends if (frontend.address, frontend.port) == target})
+    if owners:
+        return f"the address belongs to the DNS of {listed(owners)}"
     ports = sorted({frontend.port for frontend in dns.frontends if frontend.address == address})
     if ports:
-        return f"DNS is at port {listed(ports)} there, not {port}"
-    return "no cluster's DNS has this address"
+        return f"DNS is served on port {listed(ports)}, not {port}"
+    return "not a DNS address of any cluster"
 
 
 def _circles(plan: Plan, dns: Dns, corefiles: Mapping[str, Corefile]) -> Iterator[Finding]:
-    """Zones that go round: one cluster forwards them to the next, and the last one to the first again."""
+    """Yield one finding for each set of clusters that forward a zone in a loop."""
     shared = {zone_of(plan, region.name) for region in plan.regions}
     known: set[frozenset[str]] = set()
-    for zone in sorted(shared | {found.zone for corefile in corefiles.values() for found in zone_forwards(corefile)}):
+    for zone in sorted(shared | {rule.zone for corefile in corefiles.values() for rule in zone_forwards(corefile)}):
         name = zone if zone == "." else f"name.{zone}"
-        ways: dict[str, set[str]] = {}
+        graph: dict[str, set[str]] = {}
         for region, corefile in corefiles.items():
             forward = handling(corefile, name).forward
             targets = forward.targets if forward else ()
-            ways[region] = {owner for target in targets for owner in _owners(dns, target, region)}
+            graph[region] = {owner for target in targets for owner in _owners(dns, target, region)}
         try:
-            TopologicalSorter(ways).prepare()
+            TopologicalSorter(graph).prepare()
         except CycleError as error:
-            circle = list(reversed(error.args[1]))  # it names the one who is asked before the one who asks
-            if frozenset(circle) not in known:
-                known.add(frozenset(circle))
-                observed = f"goes round: {' -> '.join(circle)}"
-                yield Finding(f"zone {zone}", "to reach the cluster that knows it", observed, "nobody ever answers it")
+            loop = list(reversed(error.args[1]))  # graphlib lists the upstream before its client
+            if frozenset(loop) not in known:
+                known.add(frozenset(loop))
+                observed = f"forwarding loop: {' -> '.join(loop)}"
+                yield Finding(f"zone {zone}", "no forwarding loop", observed, "no authoritative server is reached")
 
 
 def _address(target: tuple[IPv4Address, int]) -> str:

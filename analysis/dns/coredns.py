@@ -1,4 +1,7 @@
-"""What CoreDNS does with a configuration: who answers a name, and where questions are sent on to."""
+"""Model how CoreDNS serves, forwards and caches a query under a given Corefile.
+
+Limits and defaults follow the CoreDNS documentation of the forward, kubernetes, cache and reload plugins.
+"""
 
 from __future__ import annotations
 
@@ -22,37 +25,25 @@ from analysis.parsers.corefile import (
 )
 
 MOST_UPSTREAMS = 15
-"""More targets in one `forward` CoreDNS refuses."""
-
 DEFAULT_TTL_S = 5
-"""Of the `kubernetes` plugin."""
-
 CACHE_LIMIT_S = 3600
-"""Of `cache` without a number."""
-
 CACHE_LEAST_S = 5
-"""So long `cache` keeps an answer whose own time is shorter."""
-
 STALE_S = 3600
-"""So much longer `cache` gives an answer whose time is over, with `serve_stale` and no number."""
-
-RELOAD_S = 45
-"""So often at least `reload` looks for another configuration when it is not told how often."""
+RELOAD_S = 45  # default interval plus jitter
 
 _SECONDS = {"h": 3600.0, "m": 60.0, "s": 1.0, "ms": 0.001}
 
 _BLOCKERS = ("template", "hosts", "kubernetes", "file")
-"""Plugins before `forward` in the chain that end it unless they fall through: in the chain's order, not the file's."""
+"""Plugins that run before `forward` and end the chain unless they fall through, in plugin.cfg order."""
 
 
 @dataclass(frozen=True)
 class Upstream:
-    """A target of a `forward`: a server, or a file that names servers.
+    """A destination of `forward`: a server or a resolv.conf file.
 
     Attributes:
-        text: as it is written.
-        address: None for a file, a host name, an IPv6 address, and what comes from the environment.
-        file: the path, when it is one.
+        text: the argument as written.
+        address: None for a file, a hostname, an IPv6 address or an environment variable.
     """
 
     text: str
@@ -63,11 +54,11 @@ class Upstream:
 
 @dataclass(frozen=True)
 class Forward:
-    """A `forward` of a server block: questions about names at or below `base` go to one of the upstreams.
+    """A `forward` directive, which sends queries for names at or below `base` to an upstream.
 
     Attributes:
-        force_tcp: upstreams are queried over TCP, whatever the client used.
-        continues: some responses send the query on to the next `forward` (options `next`, `next_on_nodata`).
+        force_tcp: upstreams are queried over TCP regardless of the client's protocol.
+        continues: some responses pass the query to the next `forward` (options `next`, `next_on_nodata`).
     """
 
     base: str
@@ -79,17 +70,17 @@ class Forward:
 
     @property
     def targets(self) -> tuple[tuple[IPv4Address, int], ...]:
-        """The upstreams that are IPv4 addresses, with their ports."""
+        """The (address, port) of each IPv4 upstream."""
         return tuple((upstream.address, upstream.port) for upstream in self.upstreams if upstream.address)
 
     def takes(self, name: str) -> bool:
-        """Whether it sends on questions about that name."""
+        """Return whether queries for the name are forwarded."""
         return within(name, self.base) and not any(within(name, zone) for zone in self.excepted)
 
 
 @dataclass(frozen=True)
 class ZoneForward:
-    """A zone, with the forward that its questions take and the address in whose server block that stands."""
+    """A forwarded zone with its `forward` directive and the address of its server block."""
 
     zone: str
     forward: Forward
@@ -98,13 +89,13 @@ class ZoneForward:
 
 @dataclass(frozen=True)
 class Handling:
-    """What happens to a question about a name.
+    """The server block and plugins that handle a query.
 
     Attributes:
-        zone: the longest zone of a server block that holds the name; None when none does (the answer is REFUSED).
-        block: that server block.
-        authority: the last directive that answers from its own knowledge (`template`, `hosts`, `kubernetes`, `file`).
-        forward: where the question is sent on to, when nobody answers it before; None when it is not.
+        zone: the longest matching zone; None if there is none and the response is REFUSED.
+        block: the server block of that zone.
+        authority: the last authoritative plugin that is consulted (`template`, `hosts`, `kubernetes`, `file`).
+        forward: the `forward` that the query can reach, if any.
     """
 
     zone: str | None
@@ -114,11 +105,11 @@ class Handling:
 
 
 def load(files: Sequence[tuple[str, str]], versions: Sequence[Version] = ()) -> Corefile:
-    """Read a configuration as a server that starts with it does: the grammar first, then what plugins object to.
+    """Parse a Corefile and validate its directives as CoreDNS does at start-up.
 
     Args:
-        files: as in `analysis.parsers.corefile.parse`.
-        versions: the releases that must all accept it; by default the latest that is known.
+        files: (name, text) pairs, as for `parse_corefile`.
+        versions: the releases that must all accept it; by default the latest known.
     """
     corefile = parse(files)
     # After a syntax error, lines may have landed in the wrong block.
@@ -128,12 +119,12 @@ def load(files: Sequence[tuple[str, str]], versions: Sequence[Version] = ()) -> 
 
 
 def forwards_of(block: ServerBlock) -> tuple[Forward, ...]:
-    """Its `forward` directives, in the order in which they are tried."""
+    """Return the `forward` directives of a server block in evaluation order."""
     return tuple(_forward(directive) for directive in block.all("forward") if len(directive.arguments) > 1)
 
 
 def zone_forwards(corefile: Corefile) -> Iterator[ZoneForward]:
-    """Every forward of every server block: the zone is the forward's own, or the block's where that is all (".")."""
+    """Yield every forward once per address of its server block, with the narrower of their two zones."""
     for block in corefile.blocks:
         for forward in forwards_of(block):
             for address in block.addresses:
@@ -142,7 +133,7 @@ def zone_forwards(corefile: Corefile) -> Iterator[ZoneForward]:
 
 
 def handling(corefile: Corefile, name: str) -> Handling:
-    """What a server with this configuration does with a question about that name at the port of DNS."""
+    """Determine how a plain DNS query for the name on port 53 is handled."""
     name = canonical(name)
     served = [
         (address.zone, block)
@@ -161,12 +152,12 @@ def handling(corefile: Corefile, name: str) -> Handling:
 
 
 def claims(directive: Directive, block: ServerBlock, name: str) -> bool:
-    """Whether that plugin answers for the name: in one of its own zones, or else in one of the server block's."""
+    """Return whether a plugin serves A queries for the name. Its zones default to those of the server block."""
     arguments = directive.arguments
     if directive.name == "template":
         if not {word.upper() for word in arguments[1:2]} <= {"A", "ANY"}:
-            return False  # it is for other questions than those about addresses
-        arguments = arguments[2:]  # class and type of the questions come first
+            return False
+        arguments = arguments[2:]  # template CLASS TYPE [ZONE...]
         patterns = [line.arguments[0] for line in directive.block if line.name == "match" and line.arguments]
         if patterns and not any(_matches(pattern, name) for pattern in patterns):
             return False
@@ -177,13 +168,13 @@ def claims(directive: Directive, block: ServerBlock, name: str) -> bool:
 
 
 def falls_through(directive: Directive, name: str) -> bool:
-    """Whether what that plugin does not know goes on to the next one."""
+    """Return whether a plugin passes the query on if it has no record for the name."""
     line = directive.option("fallthrough")
     return line is not None and (not line.arguments or any(within(name, canonical(zone)) for zone in line.arguments))
 
 
 def kept_for(block: ServerBlock, ttl: int, name: str) -> int:
-    """For how long at most the server keeps an answer about that name (s), whose time to live is `ttl`."""
+    """Return the maximum seconds for which a server block serves a record with the given TTL from its cache."""
     cache = block.first("cache")
     if cache is None or not _cached(cache, name):
         return 0
@@ -191,70 +182,65 @@ def kept_for(block: ServerBlock, ttl: int, name: str) -> int:
     numbers = [int(word) for word in success.arguments[1:] if word.isdigit()] if success else []
     if not numbers:
         numbers = [int(word) for word in cache.arguments[:1] if word.isdigit()]
-    limit = numbers[0] if numbers else CACHE_LIMIT_S
-    least = numbers[1] if len(numbers) > 1 else CACHE_LEAST_S
-    return max(min(ttl, limit), min(least, limit)) + _stale_for(cache)
+    max_ttl = numbers[0] if numbers else CACHE_LIMIT_S
+    min_ttl = numbers[1] if len(numbers) > 1 else CACHE_LEAST_S
+    return max(min(ttl, max_ttl), min(min_ttl, max_ttl)) + _stale_for(cache)
 
 
 def _stale_for(cache: Directive) -> int:
-    """For how long the next one who asks is still given an answer whose time is over (s).
-
-    Only then is it asked for anew, unless the cache is told to verify such an answer first.
-    """
+    """Return the seconds for which an expired record is served without being refreshed first."""
     line = cache.option("serve_stale")
     if line is None or any(word.startswith("verif") for word in line.arguments):
         return 0
     return int(_seconds(line.arguments[:1])) or STALE_S
 
 
-def _seconds(spans: Sequence[str]) -> float:
-    """The sum of spans of time as Go writes them ("1m30s")."""
-    parts = re.findall(r"(\d+(?:\.\d+)?)(ms|h|m|s)", " ".join(spans))
+def _seconds(durations: Sequence[str]) -> float:
+    """Sum Go durations such as "1m30s"."""
+    parts = re.findall(r"(\d+(?:\.\d+)?)(ms|h|m|s)", " ".join(durations))
     return sum(float(number) * _SECONDS[unit] for number, unit in parts)
 
 
 def reloaded_every(corefile: Corefile) -> float:
-    """How much time may pass until a server looks whether its configuration was changed (s)."""
+    """Return the maximum seconds between two checks for a changed Corefile."""
     lines = [line for block in corefile.blocks for line in block.all("reload")]
     return max((_seconds(line.arguments[:2]) for line in lines), default=0) or RELOAD_S
 
 
 def _cached(cache: Directive, name: str) -> bool:
-    """Whether the cache is for that name: of its zones, if it names some, and not disabled for it."""
     zones = [word for word in cache.arguments if not word.isdigit()]
     disabled = [
         line.arguments[1:] for line in cache.block if line.name == "disable" and line.arguments[:1] == ("success",)
     ]
-    without = any(not names or any(within(name, canonical(zone)) for zone in names) for names in disabled)
-    return not without and (not zones or any(within(name, canonical(zone)) for zone in zones))
+    is_disabled = any(not names or any(within(name, canonical(zone)) for zone in names) for names in disabled)
+    return not is_disabled and (not zones or any(within(name, canonical(zone)) for zone in zones))
 
 
 def own_ttl(corefile: Corefile, name: str) -> int:
-    """The time to live of a name that the cluster knows itself (s)."""
+    """Return the TTL in seconds that the kubernetes plugin sets on records for the name."""
     block = handling(corefile, name).block
-    own = next((line for line in block.all("kubernetes") if claims(line, block, name)), None) if block else None
-    line = own.option("ttl") if own else None
+    plugin = next((line for line in block.all("kubernetes") if claims(line, block, name)), None) if block else None
+    line = plugin.option("ttl") if plugin else None
     return int(line.arguments[0]) if line and line.arguments and line.arguments[0].isdigit() else DEFAULT_TTL_S
 
 
 def objections(corefile: Corefile) -> Iterator[Problem]:
-    """What the plugins object to when the server starts, and what can have no effect."""
+    """Yield a problem for each invalid or unreachable `forward` directive."""
     for block in corefile.blocks:
         seen: list[Forward] = []
         for directive in block.all("forward"):
             yield from _objections_to(directive)
         for forward in forwards_of(block):
-            before = next((item for item in seen if within(forward.base, item.base) and not item.excepted), None)
-            if before:
-                what = f"forward {forward.base}"
-                text = f"{what} is never reached: forward {before.base} at {before.position} takes all its questions"
+            earlier = next((item for item in seen if within(forward.base, item.base) and not item.excepted), None)
+            if earlier:
+                text = f"forward {forward.base} is shadowed by forward {earlier.base} at {earlier.position}"
                 yield Problem(forward.position, text, fatal=False)
             if not forward.continues:
                 seen.append(forward)
 
 
 def within(name: str, zone: str) -> bool:
-    """Whether a name is a zone's, or below it. Both are canonical."""
+    """Return whether the name is at or below the zone. Both must be normalized."""
     return zone == "." or name == zone or name.endswith(f".{zone}")
 
 
@@ -283,33 +269,31 @@ def _upstream(text: str) -> Upstream:
 
 def _objections_to(directive: Directive) -> Iterator[Problem]:
     if len(directive.arguments) < 2:
-        yield Problem(directive.position, "forward needs a zone and at least one server")
+        yield Problem(directive.position, "forward needs a zone and at least one upstream")
         return
     servers = directive.arguments[1:]
     if len(servers) > MOST_UPSTREAMS:
-        yield Problem(
-            directive.position, f"forward names {len(servers)} servers; more than {MOST_UPSTREAMS} are refused"
-        )
+        yield Problem(directive.position, f"forward has {len(servers)} upstreams; the maximum is {MOST_UPSTREAMS}")
     for upstream in map(_upstream, servers):
         if upstream.address or upstream.file or upstream.text.startswith("{") or _is_ipv6(upstream.text):
             continue
         numeric = re.fullmatch(r"[\d.:]+", upstream.text) is not None
-        kind = "is no address" if numeric else "is a name, which most versions of forward refuse"
-        yield Problem(directive.position, f"{upstream.text!r} {kind}", fatal=numeric)
+        reason = "is not a valid address" if numeric else "is a hostname, which most versions of forward reject"
+        yield Problem(directive.position, f"{upstream.text!r} {reason}", fatal=numeric)
 
 
 def _is_ipv6(text: str) -> bool:
     host = text.rpartition("://")[2]
-    found = re.fullmatch(r"\[(.+)\](?::\d+)?", host)
+    match = re.fullmatch(r"\[(.+)\](?::\d+)?", host)
     try:
-        IPv6Address((found[1] if found else host).partition("%")[0])
+        IPv6Address((match[1] if match else host).partition("%")[0])
     except AddressValueError:
         return False
     return True
 
 
 def _matches(pattern: str, name: str) -> bool:
-    """Whether a template's pattern takes the name; one that Python cannot read is taken to."""
+    """Match a template's Go regular expression. A pattern that Python cannot compile is assumed to match."""
     try:
         return re.search(pattern, f"{name}.") is not None
     except re.error:

@@ -1,7 +1,6 @@
-"""What the plugins of a cluster's usual Corefile reject at start-up: repetition, unknown options, invalid arguments.
+"""Validate common CoreDNS plugins: repeated directives, unknown options and invalid arguments.
 
-The tables state what each plugin's setup function accepts in the CoreDNS releases from 1.6.0 to `LATEST`. Plugins and
-arguments that they do not list are not validated.
+The tables cover the releases from 1.6.0 to `LATEST`. Plugins and arguments that they do not list are not validated.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from analysis.parsers.corefile import Directive, Problem, ServerBlock
 Version: TypeAlias = tuple[int, ...]
 
 LATEST: Version = (1, 14, 7)
-"""The newest release that the tables describe. A server of unknown version is taken to be this one."""
+"""The newest release in the tables, assumed for servers of unknown version."""
 
 _SINGLE_USE = (
     "cache",
@@ -107,17 +106,17 @@ _OPTIONS: Mapping[str, Mapping[str, _Option]] = {
 
 
 def parse_version(tag: str) -> Version:
-    """The release in an image tag ("v1.11.4-eksbuild.2"); `LATEST` if the tag names no CoreDNS 1.x release."""
-    found = re.match(r"v?(1)\.(\d+)\.(\d+)", tag)
-    return tuple(map(int, found.groups())) if found else LATEST
+    """Parse an image tag such as "v1.11.4-eksbuild.2". Return `LATEST` if it names no CoreDNS 1.x release."""
+    match = re.match(r"v?(1)\.(\d+)\.(\d+)", tag)
+    return tuple(map(int, match.groups())) if match else LATEST
 
 
 def setup_problems(block: ServerBlock, version: Version) -> Iterator[Problem]:
-    """What the plugins of that release reject in a server block."""
+    """Yield the errors that the plugins of a release report for a server block at start-up."""
     for plugin in (*_SINGLE_USE, *(["forward"] if version < _FORWARD_REPEATS_SINCE else [])):
         uses = block.all(plugin)
-        for again in uses[1:]:
-            yield Problem(again.position, f"{plugin} may be used once per server block, and is at {uses[0].position}")
+        for repeat in uses[1:]:
+            yield Problem(repeat.position, f"{plugin} may be used once per server block; first use: {uses[0].position}")
     for directive in block.directives:
         for line in directive.block if directive.name in _OPTIONS else ():
             if not line.name.startswith("{") and (problem := _option_problem(directive.name, line, version)):

@@ -1,13 +1,13 @@
-"""NET-DNS: do names lead to where they should, asked from every cluster?"""
+"""Verify the DNS responses that pods in each cluster receive for local and remote names (NET-DNS)."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from datetime import timedelta
 from ipaddress import IPv4Address
 
-from analysis.core.formatting import count, file_first, listed
+from analysis.core.formatting import count, listed
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.dns.config import ANSWERED, SERVICE_DOMAIN, namespace_of, told, zone_of
@@ -24,32 +24,32 @@ DATABASE_NAMES = (
 )
 
 Deviation = tuple[str, str, str, str]
-"""Who asked, the region of the name, what was asked for, and what came of it."""
+"""Client region, region of the name, expected response and observed response."""
 
 
 def judge_members(plan: Plan, dns: Dns) -> Verdict:
-    """NET-DNS-006: the name of every database pod leads to its present address, wherever it is asked."""
-    addresses = {
-        (member.region, f"{member.pod}.{_service_name(plan, member.region)}"): member for member in dns.members
-    }
+    """Verify that every database pod's name resolves to its current IP in every cluster (NET-DNS-006)."""
+    pods = {(member.region, f"{member.pod}.{_service_name(plan, member.region)}"): member for member in dns.members}
     deviations: list[Deviation] = []
     examined = 0
-    for answer in _answered(dns, Purpose.DATABASE_POD):
-        member = addresses.get((answer.region, answer.name))
+    for response in _answered(dns, Purpose.DATABASE_POD):
+        member = pods.get((response.region, response.name))
         examined += 1
         if member is None or member.address is None:
-            if answer.addresses:
-                wanted = "no address: there is no such pod"
+            if response.addresses:
+                expected = "no A record (the pod is missing or has no IP)"
                 deviations.append(
-                    (answer.source.region, answer.region, f"{_first(answer.name)}: {wanted}", told(answer))
+                    (response.source.region, response.region, f"{_first(response.name)}: {expected}", told(response))
                 )
-        elif set(answer.addresses) != {member.address}:
-            deviations.append((answer.source.region, answer.region, f"{member.pod}: {member.address}", told(answer)))
+        elif set(response.addresses) != {member.address}:
+            deviations.append(
+                (response.source.region, response.region, f"{member.pod}: {member.address}", told(response))
+            )
     return conclude(
-        expected="the name of every database pod leads to the pod's present address in every cluster",
+        expected="every database pod's name resolves to its current IP in every cluster",
         examined=examined,
-        what="answers",
-        violations=_grouped(deviations, "names of database pods"),
+        what="responses for database pod names",
+        violations=_grouped(deviations, "database pod names"),
         gaps=[
             *gap_findings(dns.gaps, "responses", "members"),
             *_unasked(plan, dns, Purpose.DATABASE_POD),
@@ -61,59 +61,59 @@ def judge_members(plan: Plan, dns: Dns) -> Verdict:
 
 
 def judge_lists(plan: Plan, dns: Dns) -> Verdict:
-    """NET-DNS-008: the headless Service lists every database pod of its region, its SRV record their names and ports.
-
-    The name of the public Service leads to that Service's own address, or to the pods where it has none. It is only
-    compared: where all clusters have the same service range, it leads nowhere from other clusters.
-    """
-    everyone: defaultdict[str, set[IPv4Address]] = defaultdict(set)
+    """Verify the A and SRV records of the database Services in every cluster (NET-DNS-008)."""
+    pod_ips: defaultdict[str, set[IPv4Address]] = defaultdict(set)
     hosts: defaultdict[str, set[str]] = defaultdict(set)
     for member in dns.members:
         if member.address:
-            everyone[member.region].add(member.address)
+            pod_ips[member.region].add(member.address)
             hosts[member.region].add(_full_name(plan, member))
     replicas = database_of(plan).replicas
     services = {(service.region, service.name): service for service in dns.services}
     deviations: list[Deviation] = []
     examined = 0
-    for answer in _answered(dns, Purpose.DATABASE_MEMBERS):
+    for response in _answered(dns, Purpose.DATABASE_MEMBERS):
         examined += 1
-        if set(answer.addresses) != everyone[answer.region] or len(set(answer.addresses)) != replicas:
-            wanted = f"the addresses of {count(replicas, 'pod')}: {listed(sorted(everyone[answer.region]))}"
-            deviations.append((answer.source.region, answer.region, f"{_first(answer.name)}: {wanted}", told(answer)))
-    for answer in _answered(dns, Purpose.DATABASE_PORTS):
+        if set(response.addresses) != pod_ips[response.region] or len(set(response.addresses)) != replicas:
+            expected = f"the addresses of {count(replicas, 'pod')}: {listed(sorted(pod_ips[response.region]))}"
+            deviations.append(
+                (response.source.region, response.region, f"{_first(response.name)}: {expected}", told(response))
+            )
+    for response in _answered(dns, Purpose.DATABASE_PORTS):
         examined += 1
-        service = services.get((answer.region, database_of(plan).service))
-        known = {port for _, port in service.ports} if service else set()
-        named, stale = {host for host, _ in answer.targets}, set(answer.addresses) - everyone[answer.region]
-        if named != hosts[answer.region] or stale or not {port for _, port in answer.targets} <= known:
-            seen = listed(f"{host}:{port}" for host, port in answer.targets) or told(answer)
-            at = f" at {listed(sorted(stale))}" if stale else ""
-            deviations.append((answer.source.region, answer.region, f"{answer.name}: all members by name", seen + at))
+        service = services.get((response.region, database_of(plan).service))
+        ports = {port for _, port in service.ports} if service else set()
+        targets, stale = {host for host, _ in response.targets}, set(response.addresses) - pod_ips[response.region]
+        if targets != hosts[response.region] or stale or not {port for _, port in response.targets} <= ports:
+            observed = listed(f"{host}:{port}" for host, port in response.targets) or told(response)
+            suffix = f" at {listed(sorted(stale))}" if stale else ""
+            deviations.append(
+                (response.source.region, response.region, f"{response.name}: a target per pod", observed + suffix)
+            )
     absent: set[str] = set()
-    for answer in _answered(dns, Purpose.DATABASE_PUBLIC):
-        service = services.get((answer.region, database_of(plan).public_service))
+    for response in _answered(dns, Purpose.DATABASE_PUBLIC):
+        service = services.get((response.region, database_of(plan).public_service))
         if service is None:
-            absent.add(answer.region)
+            absent.add(response.region)
             continue
         examined += 1
-        leads_to = {service.address} if service.address else everyone[answer.region]
-        if set(answer.addresses) != leads_to:
-            wanted = f"{service.name}: {listed(sorted(filter(None, leads_to)))}"
-            deviations.append((answer.source.region, answer.region, wanted, told(answer)))
+        expected_ips = {service.address} if service.address else pod_ips[response.region]
+        if set(response.addresses) != expected_ips:
+            expected = f"{service.name}: {listed(sorted(filter(None, expected_ips)))}"
+            deviations.append((response.source.region, response.region, expected, told(response)))
     return conclude(
         expected="the headless Service of every region lists all its database pods, and the public one resolves",
         examined=examined,
-        what="answers",
+        what="responses for database Service names",
         violations=[
-            *_grouped(deviations, "Services of the database"),
+            *_grouped(deviations, "database Services"),
             *(
                 Finding(
                     f"cluster {region}",
                     "a Service for SQL clients",
-                    f"there is no Service {database_of(plan).public_service}",
+                    f"Service {database_of(plan).public_service} not found",
                 )
-                for region in sorted(absent & {found.region for found in dns.configurations})
+                for region in sorted(absent & {config.region for config in dns.configurations})
             ),
         ],
         gaps=[
@@ -126,7 +126,7 @@ def judge_lists(plan: Plan, dns: Dns) -> Verdict:
 
 
 def judge_short_names(plan: Plan, dns: Dns) -> Verdict:
-    """NET-DNS-007: the names of the join list resolve inside database pods as they are written there."""
+    """Verify that the short names of the join list resolve inside database pods (NET-DNS-007)."""
     addresses = {
         f"{member.pod}.{database_of(plan).service}.{namespace_of(plan, member.region)}": member.address
         for member in dns.members
@@ -136,27 +136,27 @@ def judge_short_names(plan: Plan, dns: Dns) -> Verdict:
     warnings: list[str] = []
     for member in dns.members:
         examined += len(member.short_names)
-        wrong = [
-            f"{name} leads to {address or 'nothing'}"
+        mismatches = [
+            f"{name} resolves to {address}" if address else f"{name} does not resolve"
             for name, address in member.short_names
             if address is None or address != addresses.get(name)
         ]
-        where = f"pod {member.namespace}/{member.pod} of {member.region}"
-        if wrong:
+        subject = f"pod {member.namespace}/{member.pod} of {member.region}"
+        if mismatches:
             cause = None if SERVICE_DOMAIN in member.search else f"its search list lacks {SERVICE_DOMAIN}"
-            expected = "short names of the join list to lead to their pods"
-            violations.append(Finding(where, expected, listed(wrong), cause if member.search else None))
+            expected = "the short names of the join list to resolve to their pod IPs"
+            violations.append(Finding(subject, expected, listed(mismatches), cause if member.search else None))
         dots = min((name.count(".") for name, _ in member.short_names), default=0)
         if member.ndots is not None and member.short_names and member.ndots <= dots:
             warnings.append(
-                f"{where}: with ndots:{member.ndots} its resolver asks for short names as they are first, and so the "
-                "resolver outside, before it tries the search list"
+                f"{subject}: with ndots:{member.ndots}, short names go to the external resolver as absolute names "
+                "before the search list is tried"
             )
     unread = [
         Finding(
             f"pod {member.namespace}/{member.pod} of {member.region}",
-            "its resolver to be asked",
-            member.lookup_error or "it was not",
+            "a lookup of the short names",
+            member.lookup_error or "no lookup was made",
         )
         for member in dns.members
         if member.lookup_error or not member.short_names
@@ -164,7 +164,7 @@ def judge_short_names(plan: Plan, dns: Dns) -> Verdict:
     return conclude(
         expected="the short names of the join list resolve inside database pods",
         examined=examined,
-        what="short names",
+        what="short name lookups in database pods",
         violations=violations,
         gaps=[*gap_findings(dns.gaps, "members"), *unread],
         warnings=warnings,
@@ -173,41 +173,38 @@ def judge_short_names(plan: Plan, dns: Dns) -> Verdict:
 
 
 def judge_before_ready(plan: Plan, dns: Dns) -> Verdict:
-    """NET-DNS-009: the headless Service publishes pods before they are Ready, and such a pod's name resolves.
-
-    A database pod becomes Ready only when it has found the others, so that each would wait for all.
-    """
+    """Verify that the headless Service publishes pods that are not Ready (NET-DNS-009)."""
     service = database_of(plan).service
-    found = [each for each in dns.services if each.name == service]
+    services = [each for each in dns.services if each.name == service]
     violations = [
         Finding(
             f"Service {each.namespace}/{each.name} of {each.region}",
             "publishNotReadyAddresses: true" if each.headless else "to be headless (clusterIP: None)",
-            "not set" if each.headless else f"it has the address {each.address}",
-            "members wait for each other's names for ever when they all start at once",
+            "publishNotReadyAddresses is not set" if each.headless else f"clusterIP is {each.address}",
+            "a cold start deadlocks: pods become Ready only after resolving their peers",
         )
-        for each in found
+        for each in services
         if not (each.headless and each.publish_not_ready)
     ]
-    waiting = {
+    not_ready = {
         f"{member.pod}.{_service_name(plan, member.region)}": member
         for member in dns.members
         if not member.ready and member.address
     }
-    for answer in _asked(dns, Purpose.DATABASE_POD, ProbeProtocol.UDP):
-        member = waiting.get(answer.name)
-        if member and answer.code == "NXDOMAIN":
-            where = f"{answer.name}, asked in {answer.source.region}"
-            violations.append(Finding(where, f"{member.address}, although the pod is not Ready", told(answer)))
-    missing = {region.name for region in plan.regions} - {each.region for each in found}
-    told_of = {gap.region for gap in dns.gaps if gap.concerns("services")}
+    for response in _asked(dns, Purpose.DATABASE_POD, ProbeProtocol.UDP):
+        member = not_ready.get(response.name)
+        if member and response.code == "NXDOMAIN":
+            subject = f"{response.name}, queried from {response.source.region}"
+            violations.append(Finding(subject, f"{member.address}, although the pod is not Ready", told(response)))
+    missing = {region.name for region in plan.regions} - {each.region for each in services}
+    unobserved = {gap.region for gap in dns.gaps if gap.concerns("services")}
     violations += [
-        Finding(f"cluster {region}", f"a headless Service {service}", "there is none")
-        for region in sorted(missing - told_of)
+        Finding(f"cluster {region}", f"a headless Service {service}", f"Service {service} not found")
+        for region in sorted(missing - unobserved)
     ]
     return conclude(
         expected="the names of database pods resolve before the pods are Ready",
-        examined=len(found),
+        examined=len(services),
         what="headless Services",
         violations=violations,
         gaps=gap_findings(dns.gaps, "services"),
@@ -215,61 +212,61 @@ def judge_before_ready(plan: Plan, dns: Dns) -> Verdict:
 
 
 def judge_absent(plan: Plan, dns: Dns) -> Verdict:
-    """NET-DNS-010: a remote name that nobody has is answered with NXDOMAIN at once."""
+    """Verify that nonexistent remote names return NXDOMAIN within the DNS latency budget (NET-DNS-010)."""
     limit = plan.budgets.dns_answer
     deviations: list[Deviation] = []
-    examined = 0
-    for answer in _asked(dns, Purpose.ABSENT, ProbeProtocol.UDP):
-        examined += 1
-        wanted = f"NXDOMAIN within {limit.total_seconds():g} s"
-        if answer.code != "NXDOMAIN":
-            deviations.append((answer.source.region, answer.region, wanted, told(answer)))
-        elif timedelta(seconds=answer.seconds) > limit:
-            seen = f"NXDOMAIN after {answer.seconds:.1f} s"
-            deviations.append((answer.source.region, answer.region, wanted, seen))
+    responses = list(_asked(dns, Purpose.ABSENT, ProbeProtocol.UDP))
+    slowest = max((response.seconds for response in responses), default=0)
+    for response in responses:
+        expected = f"NXDOMAIN within {limit.total_seconds():g} s"
+        if response.code != "NXDOMAIN":
+            deviations.append((response.source.region, response.region, expected, told(response)))
+        elif timedelta(seconds=response.seconds) > limit:
+            observed = f"NXDOMAIN after {response.seconds:.1f} s"
+            deviations.append((response.source.region, response.region, expected, observed))
     return conclude(
-        expected=f"a remote name that does not exist is answered with NXDOMAIN within {limit.total_seconds():g} s",
-        examined=examined,
-        what="answers",
-        violations=_grouped(deviations, "names that nobody has"),
+        expected=f"a nonexistent remote name returns NXDOMAIN within {limit.total_seconds():g} s",
+        examined=len(responses),
+        what="responses for nonexistent remote names",
+        measured=f"highest latency {slowest:.3f} s, budget {limit.total_seconds():g} s",
+        violations=_grouped(deviations, "nonexistent names"),
         gaps=[*gap_findings(dns.gaps, "responses"), *_unasked(plan, dns, Purpose.ABSENT)],
     )
 
 
 def judge_usual_names(plan: Plan, dns: Dns) -> Verdict:
-    """NET-DNS-012: names of the own cluster, and those outside, resolve as ever."""
+    """Verify that local and external names resolve in every cluster (NET-DNS-012)."""
     services = {region.name: region.service_cidr for region in plan.regions}
     violations: list[Finding] = []
     examined = 0
-    for answer in _asked(dns, Purpose.LOCAL, ProbeProtocol.UDP):
+    for response in _asked(dns, Purpose.LOCAL, ProbeProtocol.UDP):
         examined += 1
-        own = services[answer.source.region]
-        if not answer.addresses or any(address not in own for address in answer.addresses):
-            expected = f"an address of its own service range {own}"
-            violations.append(Finding(f"{answer.name}, asked in {answer.source.region}", expected, told(answer)))
-    for answer in _asked(dns, Purpose.EXTERNAL, ProbeProtocol.UDP):
+        service_cidr = services[response.source.region]
+        if not response.addresses or any(address not in service_cidr for address in response.addresses):
+            expected = f"an address in the local service CIDR {service_cidr}"
+            violations.append(
+                Finding(f"{response.name}, queried from {response.source.region}", expected, told(response))
+            )
+    for response in _asked(dns, Purpose.EXTERNAL, ProbeProtocol.UDP):
         examined += 1
-        if not answer.addresses:
-            where = f"{answer.name}, asked in {answer.source.region}"
-            cause = "the server block of '.' forwards to no resolver that answers"
-            violations.append(Finding(where, "an address", told(answer), cause))
-    unasked = _unasked(plan, dns, Purpose.EXTERNAL, remote=False) if plan.external_name else []
-    remark = "no external name was asked for: the environment file names none (dns.external_name)"
+        if not response.addresses:
+            subject = f"{response.name}, queried from {response.source.region}"
+            cause = "the root server block has no working upstream resolver"
+            violations.append(Finding(subject, "an address", told(response), cause))
+    external_gaps = _unasked(plan, dns, Purpose.EXTERNAL, remote=False) if plan.external_name else []
+    remark = "no external name was queried: dns.external_name is not set in the environment file"
     return conclude(
         expected=f"local names{' and ' + plan.external_name if plan.external_name else ''} resolve in every cluster",
         examined=examined,
-        what="answers",
+        what=f"responses for local{' and external' if plan.external_name else ''} names",
         violations=violations,
-        gaps=[*gap_findings(dns.gaps, "responses"), *_unasked(plan, dns, Purpose.LOCAL, remote=False), *unasked],
+        gaps=[*gap_findings(dns.gaps, "responses"), *_unasked(plan, dns, Purpose.LOCAL, remote=False), *external_gaps],
         warnings=() if plan.external_name else (remark,),
     )
 
 
 def judge_tcp(plan: Plan, dns: Dns) -> Verdict:
-    """NET-DNS-013: remote zones answer over TCP as over UDP: truncated answers are asked for again that way.
-
-    The servers of the zone are asked themselves too, because not every server forwards over TCP what it heard that way.
-    """
+    """Verify that remote zones can be queried over TCP (NET-DNS-013)."""
     udp_only = {
         (frontend.region, frontend.service)
         for frontend in dns.frontends
@@ -277,128 +274,127 @@ def judge_tcp(plan: Plan, dns: Dns) -> Verdict:
     } - {(e.region, e.service) for e in dns.frontends if e.protocol is ProbeProtocol.TCP}
     deviations: list[Deviation] = []
     examined = 0
-    directly = [
-        answer
-        for answer in dns.responses
-        if answer.direct and answer.protocol is ProbeProtocol.TCP and answer.outcome is not ProbeOutcome.INCONCLUSIVE
+    # Upstreams are also queried directly, because a forwarder may relay a TCP query over UDP.
+    direct = [
+        response
+        for response in dns.responses
+        if response.direct
+        and response.protocol is ProbeProtocol.TCP
+        and response.outcome is not ProbeOutcome.INCONCLUSIVE
     ]
-    names = [
-        answer
+    forwarded = [
+        response
         for purpose in (Purpose.ABSENT, *DATABASE_NAMES)
-        for answer in _asked(dns, purpose, ProbeProtocol.TCP)
-        if answer.region != answer.source.region
+        for response in _asked(dns, purpose, ProbeProtocol.TCP)
+        if response.region != response.source.region
     ]
-    for answer in (*names, *directly):
+    for response in (*forwarded, *direct):
         examined += 1
-        if answer.code not in ANSWERED:
-            wanted = f"an answer over TCP{f' of {answer.server}:{answer.port}' if answer.direct else ''}"
-            deviations.append((answer.source.region, answer.region, wanted, told(answer)))
+        if response.code not in ANSWERED:
+            expected = f"a response over TCP{f' from {response.server}:{response.port}' if response.direct else ''}"
+            deviations.append((response.source.region, response.region, expected, told(response)))
     services = listed(f"{service} of {region}" for region, service in sorted(udp_only))
     return conclude(
-        expected="remote zones can be asked over TCP",
+        expected="remote zones can be queried over TCP",
         examined=examined,
-        what="answers",
-        violations=_grouped(deviations, "zones over TCP"),
+        what="TCP queries for remote zones",
+        violations=_grouped(deviations, "zone (TCP)"),
         gaps=[*gap_findings(dns.gaps, "responses"), *_unasked(plan, dns, Purpose.ABSENT, protocol=ProbeProtocol.TCP)],
         cause=f"{services} publishes UDP only" if services else None,
-        remedy="a second port of the Service, with protocol TCP",
     )
 
 
 def judge_closed(dns: Dns, underlay: Underlay) -> Verdict:
-    """NET-DNS-017: nobody on the internet gets an answer from a cluster's DNS."""
-    expected = "cluster DNS answers nobody on the internet"
+    """Verify that cluster DNS does not respond to queries from the internet (NET-DNS-017)."""
     reached = known_to_the_internet(underlay)
-    answered = [asked for asked in dns.outside if asked[3] is ProbeOutcome.OPEN]
-    unproved = {
+    exposed: defaultdict[tuple[str, int], list[IPv4Address]] = defaultdict(list)
+    for region, address, port, outcome in dns.outside:
+        if outcome is ProbeOutcome.OPEN:
+            exposed[region, port].append(address)
+    unverified = {
         (region, address): outcome
         for region, address, _, outcome in dns.outside
         if outcome is ProbeOutcome.INCONCLUSIVE
         or (outcome is not ProbeOutcome.REFUSED and str(address) not in reached and outcome is not ProbeOutcome.OPEN)
     }
     return conclude(
-        expected=expected,
+        expected="cluster DNS does not respond to queries from the internet",
         examined=len(dns.outside),
         what="DNS queries from the internet",
         violations=[
             Finding(
-                f"{region}: port {port} of {listed(dict.fromkeys(address for _, address, _, _ in asked))}",
-                "no answer to anybody on the internet",
-                "it answers",
-                "a security group lets everybody in, or a load balancer is public",
+                f"{region}: port {port} of {listed(dict.fromkeys(addresses))}",
+                "no DNS response",
+                "responds to DNS queries from the internet",
+                "a security group allows any source, or a load balancer is public",
             )
-            for (region, port), asked in _by_port(answered).items()
+            for (region, port), addresses in exposed.items()
         ],
         gaps=[
             *gap_findings(dns.gaps, "outside"),
             *(
                 Finding(
                     f"{region} ({address})",
-                    "an address that the internet leads to, as a connection of the operator would show",
-                    "the instrument failed" if outcome is ProbeOutcome.INCONCLUSIVE else "nobody was answered there",
+                    "a control connection from the administrator's address",
+                    "probe error" if outcome is ProbeOutcome.INCONCLUSIVE else "no control probe reached the address",
                 )
-                for (region, address), outcome in unproved.items()
+                for (region, address), outcome in unverified.items()
             ),
         ],
-        remedy=file_first("regions[].node_cidr", "limit the sources of these rules to the node subnets"),
     )
 
 
 def judge_private(plan: Plan, dns: Dns) -> Verdict:
-    """NET-DNS-018: names of remote clusters outside the shared namespaces do not resolve."""
+    """Verify that names in a remote cluster's kube-system namespace do not resolve (NET-DNS-018)."""
     violations: list[Finding] = []
-    unsure: list[Finding] = []
+    gaps: list[Finding] = []
     examined = 0
-    for answer in _asked(dns, Purpose.PRIVATE, ProbeProtocol.UDP):
-        where = f"{answer.name} of {answer.region}, asked in {answer.source.region}"
-        if answer.addresses:
+    for response in _asked(dns, Purpose.PRIVATE, ProbeProtocol.UDP):
+        subject = f"{response.name} of {response.region}, queried from {response.source.region}"
+        if response.addresses:
             violations.append(
-                Finding(where, "NXDOMAIN: kube-system is not shared", told(answer), "a zone too wide is forwarded")
+                Finding(subject, "NXDOMAIN: kube-system is not shared", told(response), "a forwarded zone is too broad")
             )
-        elif answer.code in ("NXDOMAIN", "NOERROR"):
+        elif response.code in ("NXDOMAIN", "NOERROR"):
             examined += 1
         else:
-            unsure.append(Finding(where, "NXDOMAIN: kube-system is not shared", told(answer)))
+            gaps.append(Finding(subject, "NXDOMAIN: kube-system is not shared", told(response)))
     return conclude(
         expected="names in kube-system of a remote cluster do not resolve",
         examined=examined,
-        what="names",
+        what="responses for remote kube-system names",
         violations=violations,
-        gaps=[*gap_findings(dns.gaps, "responses"), *unsure, *_unasked(plan, dns, Purpose.PRIVATE)],
+        gaps=[*gap_findings(dns.gaps, "responses"), *gaps, *_unasked(plan, dns, Purpose.PRIVATE)],
     )
 
 
 def judge_full_names(plan: Plan, dns: Dns) -> Verdict:
-    """NET-DNS-019: every database pod knows itself by its full planned name, which it advertises to the others."""
+    """Verify that every database pod has its planned FQDN (NET-DNS-019)."""
     violations: list[Finding] = []
     gaps = gap_findings(dns.gaps, "members")
     for member in dns.members:
-        where, planned = f"pod {member.namespace}/{member.pod} of {member.region}", _full_name(plan, member)
+        subject, planned = f"pod {member.namespace}/{member.pod} of {member.region}", _full_name(plan, member)
         if not member.full_name:
-            gaps.append(Finding(where, f"`hostname -f` to say {planned}", "it could not be had"))
+            gaps.append(Finding(subject, f"`hostname -f` to print {planned}", "no output from `hostname -f`"))
         elif member.full_name != planned:
-            cause = "its hostname or subdomain is not set, or the Service has another name"
-            violations.append(Finding(where, f"`hostname -f` to say {planned}", member.full_name, cause))
+            cause = "the pod's hostname or subdomain is not set, or the headless Service has a different name"
+            violations.append(Finding(subject, f"`hostname -f` to print {planned}", member.full_name, cause))
     return conclude(
-        expected="every database pod knows itself by its full planned name",
+        expected="every database pod has its planned FQDN",
         examined=sum(bool(member.full_name) for member in dns.members),
-        what="database pods",
+        what="database pod FQDNs",
         violations=violations,
         gaps=gaps,
     )
 
 
 def _unlisted(dns: Dns) -> list[Finding]:
-    """Clusters whose pods and Services could not be listed, so that the right answers are unknown."""
-    read = {each.region for each in dns.configurations}
-    return gap_findings((gap for gap in dns.gaps if gap.region not in read), "services")
-
-
-# --- what answers come to -----------------------------------------------------------------------------------------
+    """Return gaps for clusters whose pods and Services, and hence the expected records, are unknown."""
+    observed = {each.region for each in dns.configurations}
+    return gap_findings((gap for gap in dns.gaps if gap.region not in observed), "services")
 
 
 def _service_name(plan: Plan, region: str) -> str:
-    """The full name of the headless Service."""
     return f"{database_of(plan).service}.{zone_of(plan, region)}"
 
 
@@ -406,43 +402,31 @@ def _full_name(plan: Plan, member: DatabaseMember) -> str:
     return f"{member.pod}.{_service_name(plan, member.region)}"
 
 
-OutsideAnswer = tuple[str, IPv4Address, int, ProbeOutcome]
-
-
-def _by_port(answers: Iterable[OutsideAnswer]) -> Mapping[tuple[str, int], list[OutsideAnswer]]:
-    """Answers to the internet, by region and port."""
-    found: defaultdict[tuple[str, int], list[OutsideAnswer]] = defaultdict(list)
-    for answer in answers:
-        found[answer[0], answer[2]].append(answer)
-    return found
-
-
 def _first(name: str) -> str:
     return name.partition(".")[0]
 
 
 def _asked(dns: Dns, purpose: Purpose, protocol: ProbeProtocol) -> Iterator[DnsAnswer]:
-    """What the clusters' own DNS answered to such questions; those that the instrument could not ask are left out."""
-    for answer in dns.responses:
-        asked = answer.purpose is purpose and answer.protocol is protocol and not answer.direct
-        if asked and answer.outcome is not ProbeOutcome.INCONCLUSIVE:
-            yield answer
+    """Yield the conclusive results of queries to the client's own cluster DNS."""
+    for response in dns.responses:
+        matches = response.purpose is purpose and response.protocol is protocol and not response.direct
+        if matches and response.outcome is not ProbeOutcome.INCONCLUSIVE:
+            yield response
 
 
 def _answered(dns: Dns, purpose: Purpose) -> Iterator[DnsAnswer]:
-    """The same over UDP and TCP, as far as it says what a name leads to.
+    """Yield the UDP and TCP results whose records are judged.
 
-    An answer that is too long for UDP is asked for again over TCP, so that one counts. Where nobody answers over TCP,
-    NET-DNS-013 says so.
+    A TCP response replaces a truncated UDP response (RFC 7766). TCP failures are left to NET-DNS-013.
     """
     over_tcp = {
-        (answer.source.region, answer.name): answer
-        for answer in _asked(dns, purpose, ProbeProtocol.TCP)
-        if answer.code in ANSWERED
+        (response.source.region, response.name): response
+        for response in _asked(dns, purpose, ProbeProtocol.TCP)
+        if response.code in ANSWERED
     }
-    for answer in _asked(dns, purpose, ProbeProtocol.UDP):
-        if not (answer.truncated and (answer.source.region, answer.name) in over_tcp):
-            yield answer
+    for response in _asked(dns, purpose, ProbeProtocol.UDP):
+        if not (response.truncated and (response.source.region, response.name) in over_tcp):
+            yield response
     yield from over_tcp.values()
 
 
@@ -454,46 +438,48 @@ def _unasked(
     remote: bool = True,
     protocol: ProbeProtocol = ProbeProtocol.UDP,
 ) -> list[Finding]:
-    """Regions in which nobody asked such a question, of other regions' names or of any, though nothing tells why."""
-    known = {gap.region for gap in dns.gaps if gap.concerns("responses")}
-    pairs = {(answer.source.region, answer.region) for answer in _asked(dns, purpose, protocol)}
+    """Return a gap for each region pair (or region, unless `remote`) that has neither a query nor a recorded gap."""
+    reported = {gap.region for gap in dns.gaps if gap.concerns("responses")}
+    pairs = {(response.source.region, response.region) for response in _asked(dns, purpose, protocol)}
     if remote:
-        wanted = [(a.name, b.name) for a, b in plan.ordered_pairs()]
+        expected = [(a.name, b.name) for a, b in plan.ordered_pairs()]
     else:
-        wanted = [(region.name, "") for region in plan.regions]
+        expected = [(region.name, "") for region in plan.regions]
         pairs = {(source, "") for source, _ in pairs}
     return [
-        Finding(f"{source}{f' -> {target}' if target else ''}: {purpose.value} names", "to be asked for", "nobody did")
-        for source, target in wanted
-        if (source, target) not in pairs and source not in known
+        Finding(f"{source}{f' -> {target}' if target else ''}: {purpose.value} names", "a query", "not queried")
+        for source, target in expected
+        if (source, target) not in pairs and source not in reported
     ]
 
 
 def _failed_queries(dns: Dns, *purposes: Purpose) -> list[Finding]:
-    """UDP queries that the probe itself failed at: answers for other names do not stand in for them."""
+    """Return a gap for each UDP query that ended in a probe error."""
     return [
-        Finding(f"{answer.name}, asked in {answer.source.region}", "a conclusive query", told(answer))
-        for answer in dns.responses
-        if answer.purpose in purposes
-        and (answer.protocol, answer.outcome) == (ProbeProtocol.UDP, ProbeOutcome.INCONCLUSIVE)
+        Finding(f"{response.name}, queried from {response.source.region}", "a conclusive query", told(response))
+        for response in dns.responses
+        if response.purpose in purposes
+        and (response.protocol, response.outcome) == (ProbeProtocol.UDP, ProbeOutcome.INCONCLUSIVE)
     ]
 
 
 def _grouped(deviations: Iterable[Deviation], what: str) -> list[Finding]:
-    """A finding for each asker and owner: what is wrong with one name is mostly wrong with all."""
+    """Merge deviations by client region and zone, because the names of a zone usually fail together."""
     groups: defaultdict[tuple[str, str], list[tuple[str, str]]] = defaultdict(list)
-    for asker, owner, wanted, seen in deviations:
-        groups[asker, owner].append((wanted, seen))
+    for client, owner, expected, observed in deviations:
+        groups[client, owner].append((expected, observed))
     return [
         Finding(
-            f"{what} of {owner}, asked in {asker}",
-            listed(dict.fromkeys(wanted for wanted, _ in items)),
-            listed(dict.fromkeys(seen for _, seen in items)),
+            f"{what} of {owner}, queried from {client}",
+            listed(dict.fromkeys(expected for expected, _ in items)),
+            listed(dict.fromkeys(observed for _, observed in items)),
         )
-        for (asker, owner), items in sorted(groups.items(), key=lambda group: -len(group[1]))
+        for (client, owner), items in sorted(groups.items(), key=lambda group: -len(group[1]))
     ]
 
 
 def _truncated(dns: Dns) -> list[str]:
-    cut = sorted({answer.name for answer in dns.responses if answer.truncated and answer.protocol is ProbeProtocol.UDP})
-    return [f"{listed(cut)} is too long for one UDP answer: it needs DNS over TCP"] if cut else []
+    names = sorted(
+        {response.name for response in dns.responses if response.truncated and response.protocol is ProbeProtocol.UDP}
+    )
+    return [f"UDP responses for {listed(names)} are truncated: clients need DNS over TCP"] if names else []

@@ -1,4 +1,4 @@
-"""Cluster DNS: its configuration, its servers, and what they answer to whom."""
+"""Facts about cluster DNS: CoreDNS configuration, servers and query results."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from analysis.facts.reachability import Endpoint, ProbeOutcome, ProbeProtocol
 
 @dataclass(frozen=True)
 class DnsConfiguration:
-    """The configuration of a cluster's DNS, imports resolved: the files that a server reads, first the Corefile.
+    """The CoreDNS configuration files of a cluster.
 
     Attributes:
-        files: where each file comes from ("coredns/Corefile", "coredns-custom/regions.server"), and its text.
-        reconciler: the controller that reverts edits of ConfigMap `coredns` ("k3s"), "" when there is none.
-        custom_reconciler: likewise for ConfigMap `coredns-custom`.
+        files: ("CONFIGMAP/KEY", text) pairs, starting with "coredns/Corefile".
+        reconciler: the controller that reverts edits of ConfigMap `coredns` ("k3s"), or "".
+        custom_reconciler: the same for ConfigMap `coredns-custom`.
     """
 
     region: str
@@ -31,7 +31,7 @@ class DnsServer:
     """A pod that serves a cluster's DNS.
 
     Attributes:
-        errors: lines of its log that say that its configuration was refused or that it forwards in a loop.
+        errors: log lines that report a rejected configuration or a forwarding loop.
         version: the tag of its CoreDNS image, "" if unknown.
     """
 
@@ -47,12 +47,11 @@ class DnsServer:
 
 @dataclass(frozen=True)
 class DnsEntrance:
-    """An address and port at which a cluster's DNS can be asked now: of a Service that leads to its servers.
+    """An address and port of a Service that selects a cluster's DNS pods.
 
     Attributes:
-        service: the Service's name.
-        internal: it is a ClusterIP, which means nothing outside the cluster unless service ranges are routed.
-        balancer: it is a load balancer's, and stands for all servers behind it.
+        internal: the address is a ClusterIP, which other clusters reach only if service CIDRs are routed.
+        balancer: the address belongs to a load balancer. With neither flag, the frontend is a NodePort.
     """
 
     region: str
@@ -69,9 +68,9 @@ class DatabaseService:
     """A Service of the database.
 
     Attributes:
-        headless: it has no address of its own, so that its name leads to the pods.
-        publish_not_ready: it publishes the addresses of pods that are not Ready (publishNotReadyAddresses).
-        ports: name and number.
+        publish_not_ready: `spec.publishNotReadyAddresses`.
+        address: the ClusterIP, None if headless.
+        ports: (name, number) pairs.
     """
 
     region: str
@@ -84,10 +83,10 @@ class DatabaseService:
 
 
 class Purpose(str, Enum):
-    """Why a name was asked for."""
+    """The kind of name that a DNS query tests."""
 
     DATABASE_POD = "database-pod"
-    """The full name of a database pod (A)."""
+    """The FQDN of a database pod (A)."""
 
     DATABASE_MEMBERS = "database-members"
     """The headless Service of a region's database (A)."""
@@ -99,38 +98,34 @@ class Purpose(str, Enum):
     """The Service that the database's clients use (A)."""
 
     ABSENT = "absent"
-    """A name in a remote zone that nobody has."""
+    """A nonexistent name in a remote zone."""
 
     LOCAL = "local"
-    """A name of the asker's own cluster."""
+    """A name in the client's own cluster."""
 
     EXTERNAL = "external"
     """A name outside all clusters."""
 
     PRIVATE = "private"
-    """A name of a remote cluster that is not shared: kube-system's."""
+    """A name in a remote cluster's kube-system namespace, which is not shared."""
 
 
 @dataclass(frozen=True)
 class DnsAnswer:
-    """A question that a probe asked, and what came back.
+    """A DNS query from a probe pod and its result.
 
     Attributes:
-        source: who asked.
-        server: the address that was asked.
-        server_region: the region whose DNS that is, "" for one outside.
-        direct: it is a server's own endpoint (a forward target), not the asker's cluster DNS.
-        name: fully qualified, without the final dot.
-        kind: "A" or "SRV".
-        protocol: UDP or TCP.
-        region: the region that the name belongs to, "" for names outside.
-        outcome: OPEN when there was an answer of whatever code.
-        code: "NOERROR", "NXDOMAIN", "SERVFAIL", "REFUSED" ..., "" without an answer.
-        addresses: of A records, aliases followed; of an SRV answer, those in its additional section.
-        targets: host and port of SRV records.
-        ttl: the smallest of the answer's records (s).
-        seconds: until the answer came, or was given up.
-        port: that was asked.
+        server_region: the region of the queried server, "" if external.
+        direct: the query went to an upstream of `forward`, bypassing the client's cluster DNS.
+        name: the FQDN without the trailing dot.
+        kind: the record type, "A" or "SRV".
+        region: the region that owns the name, "" for external names.
+        outcome: OPEN if a response arrived, whatever its code.
+        code: the RCODE, such as "NOERROR" or "NXDOMAIN"; "" without a response.
+        addresses: the A records of the answer section and, for SRV queries, of the additional section.
+        targets: (host, port) of each SRV record.
+        ttl: the lowest TTL in the answer section, in seconds.
+        seconds: the time until the response or the timeout.
     """
 
     source: Endpoint
@@ -155,15 +150,14 @@ class DnsAnswer:
 
 @dataclass(frozen=True)
 class DatabaseMember:
-    """A database pod by the names it goes by inside itself.
+    """A database pod and the results of name resolution inside it.
 
     Attributes:
-        full_name: what `hostname -f` prints in it, "" when that could not be had.
-        short_names: short names of the join list as its own resolver (search list, ndots) resolves them: name, address
-            (None when it does not resolve).
-        search: the search list of its resolver.
-        ndots: names with fewer dots than this are tried with the search list first; None when that could not be had.
-        lookup_error: why short names could not be looked up in it, "" if all could.
+        full_name: the output of `hostname -f`, "" if unknown.
+        short_names: (name, address) for each name of the join list; the address is None if it does not resolve.
+        search: the search list in resolv.conf.
+        ndots: the ndots option in resolv.conf, None if the file was not read.
+        lookup_error: the error that prevented a lookup, or "".
     """
 
     region: str
@@ -180,7 +174,7 @@ class DatabaseMember:
 
 @dataclass(frozen=True)
 class Dns:
-    """Cluster DNS of all regions, and the names of the database."""
+    """The DNS facts of all regions."""
 
     configurations: tuple[DnsConfiguration, ...] = ()
     servers: tuple[DnsServer, ...] = ()
@@ -189,9 +183,9 @@ class Dns:
     services: tuple[DatabaseService, ...] = ()
     frontends: tuple[DnsEntrance, ...] = ()
     namespaces: tuple[tuple[str, tuple[str, ...]], ...] = ()
-    """Of the namespaces that somebody forwards zones of, or that are planned: those that exist in each cluster."""
+    """(region, names): the planned or forwarded namespaces that exist in each cluster."""
 
     outside: tuple[tuple[str, IPv4Address, int, ProbeOutcome], ...] = ()
-    """What happened to DNS questions from the internet: region, public address, port, outcome."""
+    """(region, public address, port, outcome) of each query from the internet."""
 
     gaps: tuple[Gap, ...] = ()

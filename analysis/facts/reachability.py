@@ -1,4 +1,4 @@
-"""What probes saw: reachability, paths that lead elsewhere, speed."""
+"""Facts from connectivity probes: the pod-to-pod matrix, Services, egress, latency and throughput."""
 
 from __future__ import annotations
 
@@ -17,10 +17,13 @@ Value = TypeVar("Value")
 
 
 class ProbeOutcome(str, Enum):
-    """What one probe saw. Only `OPEN` proves a path; only `INCONCLUSIVE` says nothing about the network.
+    """The result of a probe.
 
-    DROPPED: no answer until the deadline. REFUSED: a reset, or port unreachable from the target itself.
-    PROHIBITED: an ICMP error said so (administratively prohibited, host or net unreachable).
+    OPEN: the target responded.
+    REFUSED: a TCP reset, or ICMP port unreachable from the target.
+    DROPPED: no response before the timeout.
+    PROHIBITED: ICMP administratively prohibited, host unreachable or network unreachable.
+    INCONCLUSIVE: a probe error, which is no evidence about the network.
     """
 
     OPEN = "open"
@@ -31,7 +34,7 @@ class ProbeOutcome(str, Enum):
 
 
 class ProbeProtocol(str, Enum):
-    """How a probe knocks."""
+    """The IP protocol of a probe."""
 
     ICMP = "icmp"
     TCP = "tcp"
@@ -39,7 +42,7 @@ class ProbeProtocol(str, Enum):
 
 
 class Scope(str, Enum):
-    """What the ends of a probe are to each other."""
+    """The location of a probe's target relative to its source."""
 
     BETWEEN_CLUSTERS = "pods of different clusters"
     INSIDE_CLUSTER = "pods on different nodes of one cluster"
@@ -49,7 +52,7 @@ class Scope(str, Enum):
 
 @dataclass(frozen=True)
 class Endpoint:
-    """A place that probes start from or aim at: a probe pod, or a node (its host network)."""
+    """The source or target of a probe: a probe pod or, with `on_host`, a node's host network."""
 
     region: str
     node: str
@@ -60,15 +63,15 @@ class Endpoint:
 
 @dataclass(frozen=True, slots=True)
 class Probe:
-    """One probe and what came of it.
+    """One probe and its result.
 
     Attributes:
         source: index into `ReachabilityMatrix.endpoints`.
         target: index into `ReachabilityMatrix.endpoints`.
-        rtt: seconds, for an open probe.
-        seen_source: the source address that the listener saw.
-        ttl: time to live left in the answer (ICMP), from a start value of 64.
-        detail: what the instrument said, for anything but open.
+        rtt: the round-trip time in seconds, if the outcome is OPEN.
+        seen_source: the source address that the listener observed.
+        ttl: the remaining TTL of the ICMP echo reply, which is sent with 64.
+        detail: the agent's explanation of an outcome other than OPEN.
     """
 
     source: int
@@ -98,66 +101,66 @@ class ProbeColumns:
 
     @classmethod
     def of(cls, probes: Sequence[Probe]) -> ProbeColumns:
-        """These probes, column by column."""
+        """Transpose probes into columns."""
         return cls(*(list(map(attrgetter(field.name), probes)) for field in fields(cls)))
 
 
 class ProbeSelection:
-    """Some of many probes. A column of theirs is picked when it is first looked at."""
+    """A subset of a matrix's probes with lazily extracted columns."""
 
-    def __init__(self, probes: Sequence[Probe], columns: ProbeColumns, places: Sequence[int]) -> None:
+    def __init__(self, probes: Sequence[Probe], columns: ProbeColumns, indexes: Sequence[int]) -> None:
         self._probes = probes
         self._columns = columns
-        self._places = places
+        self._indexes = indexes
 
     def __len__(self) -> int:
-        return len(self._places)
+        return len(self._indexes)
 
     def __iter__(self) -> Iterator[Probe]:
         return iter(self._pick(self._probes))
 
     def _pick(self, column: Sequence[Value]) -> list[Value]:
-        return list(map(column.__getitem__, self._places))
+        return list(map(column.__getitem__, self._indexes))
 
     @cached_property
     def source(self) -> Sequence[int]:
-        """The source of each; this and the following as in `Probe`."""
+        """The `Probe.source` column."""
         return self._pick(self._columns.source)
 
     @cached_property
     def target(self) -> Sequence[int]:
-        """The target of each."""
+        """The `Probe.target` column."""
         return self._pick(self._columns.target)
 
     @cached_property
     def outcome(self) -> Sequence[ProbeOutcome]:
-        """The outcome of each."""
+        """The `Probe.outcome` column."""
         return self._pick(self._columns.outcome)
 
     @cached_property
     def seen_source(self) -> Sequence[IPv4Address | None]:
-        """Under which address each was seen."""
+        """The `Probe.seen_source` column."""
         return self._pick(self._columns.seen_source)
 
     @cached_property
     def ttl(self) -> Sequence[int | None]:
-        """The time to live left in the answer to each."""
+        """The `Probe.ttl` column."""
         return self._pick(self._columns.ttl)
 
     @cached_property
     def lost(self) -> Sequence[Probe]:
-        """Those that did not come through."""
-        outcomes = zip(self._places, self.outcome, strict=True)
-        return tuple(self._probes[place] for place, outcome in outcomes if outcome is not ProbeOutcome.OPEN)
+        """The probes whose outcome is not OPEN."""
+        outcomes = zip(self._indexes, self.outcome, strict=True)
+        return tuple(self._probes[index] for index, outcome in outcomes if outcome is not ProbeOutcome.OPEN)
 
     @cached_property
     def pairs(self) -> frozenset[tuple[int, int]]:
-        """Source and target of each."""
+        """The (source, target) pairs of all probes."""
         return frozenset(zip(self.source, self.target, strict=True))
 
     @cached_property
     def opened(self) -> frozenset[tuple[int, int]]:
-        """Source and target of those that came through."""
+        """The (source, target) pairs of the successful probes."""
         if not self.lost:
             return self.pairs
         rows = zip(self.source, self.target, self.outcome, strict=True)
@@ -166,13 +169,13 @@ class ProbeSelection:
 
 @dataclass(frozen=True)
 class AgentHealth:
-    """The instrument's own state while it probed: a pod whose agent was unwell proves nothing about the network.
+    """The health of a probe agent. A failed probe counts as evidence only between healthy agents.
 
     Attributes:
         endpoint: index into `ReachabilityMatrix.endpoints`.
         loopback_ok: the agent reached its own listener before and after its probes (the positive control).
-        retries: how often the instrument (never the measurement) had to be tried again.
-        error: why the agent gave no result, "" when it did.
+        retries: the number of repeated attempts to start the agent. Measurements are not repeated.
+        error: the reason why the agent or its positive control failed, or "".
     """
 
     endpoint: int
@@ -183,13 +186,13 @@ class AgentHealth:
 
 @dataclass(frozen=True)
 class Sampling:
-    """Which pairs of pods were to be probed where all of them were too many (`analysis.reachability.sampling`).
+    """The size and seed of a sample of pod pairs (see `analysis.reachability.sampling`).
 
     Attributes:
-        seed: what the sample was drawn from: with it and the endpoints, anybody can draw it again.
-        node_pairs: ordered pairs of distinct nodes; the sample has a pair of pods for each.
-        pod_pairs: ordered pairs of pods in the sample.
-        all_pod_pairs: ordered pairs of pods that there are.
+        seed: reproduces the sample, given the same endpoints.
+        node_pairs: the number of ordered pairs of distinct nodes, all of which the sample covers.
+        pod_pairs: the number of ordered pod pairs in the sample.
+        all_pod_pairs: the number of ordered pod pairs in the full matrix.
     """
 
     seed: str
@@ -200,11 +203,10 @@ class Sampling:
 
 @dataclass(frozen=True)
 class ReachabilityMatrix:
-    """Every ordered pair of probe endpoints, by protocol, or a sample of them.
+    """Probe results for every ordered pair of endpoints and every protocol.
 
-    `probes` holds pod-to-pod probes and, where node probes are allowed, node-to-node ones; pods and nodes are told
-    apart by `Endpoint.on_host` and never mixed in one probe. With a `sampling`, not every pair of pods was probed, but
-    every ordered pair of nodes.
+    Probes run from pod to pod and, if node probes are enabled, from node to node. With `sampling`, only some pod pairs
+    were probed, but they cover every ordered pair of nodes.
     """
 
     endpoints: tuple[Endpoint, ...]
@@ -215,47 +217,49 @@ class ReachabilityMatrix:
     sampling: Sampling | None = None
 
     def among(self, scope: Scope, protocol: ProbeProtocol) -> ProbeSelection:
-        """The probes of that protocol whose ends stand so to each other."""
+        """Return the probes of a scope and protocol."""
         return self._sorted[scope, protocol]
 
     @cached_property
     def columns(self) -> ProbeColumns:
-        """The probes, column by column."""
+        """The probes in columnar form."""
         return ProbeColumns.of(self.probes)
 
     @cached_property
     def senders_seen(self) -> Mapping[tuple[int, str, IPv4Address], int]:
-        """How often listeners in each other cluster saw a pod under an address: by pod, cluster and address."""
+        """Counts of successful cross-cluster probes by (source index, target region, observed source address)."""
         regions = [endpoint.region for endpoint in self.endpoints]
-        seen: Counter[tuple[int, str, IPv4Address]] = Counter()
+        counts: Counter[tuple[int, str, IPv4Address]] = Counter()
         for protocol in ProbeProtocol:
             probes = self.among(Scope.BETWEEN_CLUSTERS, protocol)
             rows = zip(probes.source, probes.target, probes.seen_source, probes.outcome, strict=True)
-            seen.update(
+            counts.update(
                 (source, regions[target], address)
                 for source, target, address, outcome in rows
                 if address is not None and outcome is ProbeOutcome.OPEN
             )
-        return seen
+        return counts
 
     @cached_property
     def _sorted(self) -> Mapping[tuple[Scope | None, ProbeProtocol], ProbeSelection]:
-        # Pods on one node stand alike to all others, and nodes are few.
-        homes = [(endpoint.region, endpoint.node, endpoint.on_host) for endpoint in self.endpoints]
-        examples = dict(zip(homes, self.endpoints, strict=True))
-        from_home = {home: [scope_of(source, target) for target in self.endpoints] for home, source in examples.items()}
-        scopes = [from_home[home] for home in homes]
-        places: dict[tuple[Scope | None, ProbeProtocol], list[int]] = {
+        # Pods on one node share their scopes, so compute a row per node instead of per pod.
+        locations = [(endpoint.region, endpoint.node, endpoint.on_host) for endpoint in self.endpoints]
+        examples = dict(zip(locations, self.endpoints, strict=True))
+        by_location = {
+            location: [scope_of(source, target) for target in self.endpoints] for location, source in examples.items()
+        }
+        scopes = [by_location[location] for location in locations]
+        indexes: dict[tuple[Scope | None, ProbeProtocol], list[int]] = {
             (scope, protocol): [] for scope in (*Scope, None) for protocol in ProbeProtocol
         }
         rows = zip(self.columns.source, self.columns.target, self.columns.protocol, strict=True)
-        for place, (source, target, protocol) in enumerate(rows):
-            places[scopes[source][target], protocol].append(place)
-        return {key: ProbeSelection(self.probes, self.columns, those) for key, those in places.items()}
+        for index, (source, target, protocol) in enumerate(rows):
+            indexes[scopes[source][target], protocol].append(index)
+        return {key: ProbeSelection(self.probes, self.columns, selected) for key, selected in indexes.items()}
 
 
 def scope_of(source: Endpoint, target: Endpoint) -> Scope | None:
-    """What two endpoints are to each other; nothing, where one is a pod and the other a node."""
+    """Return the scope of two endpoints, or None for a pod and a node."""
     if source.on_host or target.on_host:
         return Scope.BETWEEN_HOSTS if source.on_host and target.on_host else None
     if source.region != target.region:
@@ -265,7 +269,7 @@ def scope_of(source: Endpoint, target: Endpoint) -> Scope | None:
 
 @dataclass(frozen=True)
 class ServiceProbe:
-    """A knock on a remote cluster's kube-dns ClusterIP (DNS over TCP and UDP, port 53) from a pod."""
+    """A DNS query from a pod to a kube-dns ClusterIP; `answered_by` is the responding region, "" if unknown."""
 
     source: Endpoint
     target_region: str
@@ -278,7 +282,7 @@ class ServiceProbe:
 
 @dataclass(frozen=True)
 class EgressProbe:
-    """A knock on the egress target from a pod; `seen_source` is the address that the target reports."""
+    """A TCP connection from a pod to the egress target; `seen_source` is the address that the target reports."""
 
     source: Endpoint
     address: IPv4Address
@@ -290,7 +294,7 @@ class EgressProbe:
 
 @dataclass(frozen=True)
 class Paths:
-    """Probes that go elsewhere than from pod to pod."""
+    """The results of Service and egress probes."""
 
     services: tuple[ServiceProbe, ...]
     egress: tuple[EgressProbe, ...]
@@ -299,10 +303,9 @@ class Paths:
 
 @dataclass(frozen=True)
 class RegionPairQuality:
-    """Round trips and throughput from one region to another, pod to pod and node to node.
+    """Pod-to-pod and node-to-node latency and throughput from one region to another.
 
-    Round-trip times are medians in seconds over `samples` echoes; throughput is in bytes per second, None when not
-    measured.
+    RTTs are medians of `samples` probes, in seconds. Throughput is in bytes per second. None means not measured.
     """
 
     source_region: str
@@ -317,7 +320,7 @@ class RegionPairQuality:
 
 @dataclass(frozen=True)
 class PathQuality:
-    """Speed of every ordered pair of regions, measured pod to pod and node to node in turn."""
+    """Latency and throughput for every ordered pair of regions."""
 
     pairs: tuple[RegionPairQuality, ...]
     gaps: tuple[Gap, ...] = ()

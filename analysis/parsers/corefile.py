@@ -1,7 +1,7 @@
-"""The syntax of CoreDNS' configuration: server blocks, directives, imports, and what is wrong in which line.
+"""Parse a CoreDNS Corefile into server blocks and directives, resolving imports.
 
-It is read as CoreDNS reads it (Caddy's grammar), but for one thing: where CoreDNS stops at the first mistake, this goes
-on, so that a reader is told of all of them. What the directives mean is in `analysis.dns.coredns`.
+The grammar is that of the Caddyfile. Unlike CoreDNS, the parser recovers from errors and reports all of them.
+`analysis.dns.coredns` interprets the directives.
 """
 
 from __future__ import annotations
@@ -27,25 +27,25 @@ PLUGINS = frozenset(
         """,
     )
 )
-"""What may begin a line in a server block: the plugins of CoreDNS, and some that clusters commonly add to it."""
+"""Valid directives: the built-in plugins and common external ones."""
 
 PORTS: Mapping[str, int] = {"dns": 53, "tls": 853, "quic": 853, "https": 443, "https3": 443, "grpc": 443}
 """Default ports of the schemes."""
 
 IMPORT_LIMIT = 1000
-"""So many imports of one configuration CoreDNS carries out; more is taken for a circle."""
+"""Beyond this number of imports, an import cycle is assumed."""
 
 OWN_FOLDERS = ("", ".", "/etc/coredns")
-"""Where ConfigMap `coredns` is mounted, as imports of its Corefile call it."""
+"""Import directories that refer to the mount of ConfigMap `coredns`."""
 
 CUSTOM_FOLDER = "custom"
-"""The folder beside them in which k3s and AKS mount `coredns-custom`."""
+"""The subdirectory in which k3s and AKS mount ConfigMap `coredns-custom`."""
 
 _OF_KUBELET = "..data"
-"""The folder in every mounted ConfigMap that its keys are links into."""
+"""The directory that the kubelet creates in every ConfigMap volume."""
 
 _TOKEN = re.compile(r'"((?:[^"\\]|\\.)*)("?)|(#[^\n]*)|(\n)|([^\s"#][^\s#]*)')
-"""A quoted word and its closing quote, a comment (even in the midst of a word), the end of a line, a word."""
+"""Groups: quoted text, closing quote, comment (which may start inside a word), newline, word."""
 
 BYTE_ORDER_MARK = "\ufeff"
 
@@ -55,43 +55,43 @@ _OPEN, _CLOSE = "{", "}"
 
 @dataclass(frozen=True)
 class Position:
-    """A line of a file of configuration, counted from 1."""
+    """A file name and a 1-based line number."""
 
     file: str
     line: int
 
     def __str__(self) -> str:
-        """As compilers write it: "coredns/Corefile:12"."""
+        """Format as "coredns/Corefile:12"."""
         return f"{self.file}:{self.line}"
 
 
 @dataclass(frozen=True)
 class Token:
-    """A word of the configuration; a quoted brace is a word like any other."""
+    """A lexical token. Quoted braces are ordinary text."""
 
     text: str
     position: Position
     quoted: bool = False
     glued: bool = False
-    """An opening brace that was cut off a word. CoreDNS does not see one there."""
+    """An opening brace attached to the preceding word, which CoreDNS treats as part of that word."""
 
     @property
     def opens(self) -> bool:
-        """It opens a block."""
+        """Whether the token opens a block."""
         return self.text == _OPEN and not self.quoted
 
     @property
     def closes(self) -> bool:
-        """It closes a block."""
+        """Whether the token closes a block."""
         return self.text == _CLOSE and not self.quoted
 
 
 @dataclass(frozen=True)
 class Problem:
-    """Something wrong, or something that a reader should know.
+    """An error or warning in a Corefile.
 
     Attributes:
-        fatal: a server that starts with this configuration refuses it; one that runs keeps the former one.
+        fatal: CoreDNS fails to start or, on reload, keeps its previous configuration.
     """
 
     position: Position
@@ -99,13 +99,13 @@ class Problem:
     fatal: bool = True
 
     def __str__(self) -> str:
-        """With its place first."""
+        """Format as "FILE:LINE: TEXT"."""
         return f"{self.position}: {self.text}"
 
 
 @dataclass(frozen=True)
 class Directive:
-    """A line of a block: its first word, what follows in the line, and the block behind it."""
+    """A plugin directive or option with its arguments and nested block."""
 
     name: str
     arguments: tuple[str, ...]
@@ -113,13 +113,13 @@ class Directive:
     block: tuple[Directive, ...] = ()
 
     def option(self, name: str) -> Directive | None:
-        """The first line of its block that begins so."""
+        """Return the first option with this name, if any."""
         return next((line for line in self.block if line.name == name), None)
 
 
 @dataclass(frozen=True)
 class Address:
-    """What a server block listens for: a zone (lower case, no final dot, "." for all) by a scheme at a port."""
+    """A server block address, SCHEME://ZONE:PORT, with the zone normalized."""
 
     scheme: str
     zone: str
@@ -129,7 +129,7 @@ class Address:
 
 @dataclass(frozen=True)
 class ServerBlock:
-    """Directives for the zones of some addresses."""
+    """A server block: its addresses and plugin directives."""
 
     addresses: tuple[Address, ...]
     directives: tuple[Directive, ...]
@@ -137,24 +137,24 @@ class ServerBlock:
 
     @property
     def zones(self) -> tuple[str, ...]:
-        """The zones it answers for, each once."""
+        """The distinct zones of the block."""
         return tuple(dict.fromkeys(address.zone for address in self.addresses))
 
     def all(self, name: str) -> tuple[Directive, ...]:
-        """Its directives of that name, in the order of the file."""
+        """Return the directives with this name, in file order."""
         return tuple(directive for directive in self.directives if directive.name == name)
 
     def first(self, name: str) -> Directive | None:
-        """The first of them, or None."""
+        """Return the first directive with this name, if any."""
         return next(iter(self.all(name)), None)
 
 
 @dataclass(frozen=True)
 class Corefile:
-    """A whole configuration, imports resolved, and what is wrong with it, in the order of the text.
+    """A parsed Corefile with imports resolved, and its problems.
 
     Attributes:
-        unread: imports from places that were not read, so that more may be there than `blocks` tells.
+        unread: the imports that could not be resolved. If there are any, `blocks` may be incomplete.
     """
 
     blocks: tuple[ServerBlock, ...]
@@ -163,17 +163,18 @@ class Corefile:
 
     @property
     def errors(self) -> tuple[Problem, ...]:
-        """The problems for which a server refuses it."""
+        """The fatal problems."""
         return tuple(problem for problem in self.problems if problem.fatal)
 
 
 def parse(files: Sequence[tuple[str, str]]) -> Corefile:
-    """Read a configuration; whatever is wrong with it becomes a problem, never an exception.
+    """Parse a Corefile. Syntax errors are returned in `problems`, never raised.
+
+    Environment variables ({$NAME}) are not expanded.
 
     Args:
-        files: name ("coredns/Corefile": ConfigMap and key) and text of each; the first is the Corefile, the others are
-            what `import` may bring in. Of "import custom/*.server" the folder stands for ConfigMap "coredns-custom".
-            Substitutions from the environment ({$NAME}) stay as they are written.
+        files: ("CONFIGMAP/KEY", text) pairs: the Corefile, then the files that it may import. The import directory
+            `custom` maps to ConfigMap `coredns-custom`.
     """
     if not files:
         return Corefile(())
@@ -181,43 +182,42 @@ def parse(files: Sequence[tuple[str, str]]) -> Corefile:
 
 
 def tokens_of(file: str, text: str, problems: list[Problem]) -> Iterator[Token]:
-    """The words of a file. Braces that stick to a word, where CoreDNS would miss them, are cut off."""
+    """Yield the tokens of a file and append lexical errors to `problems`. Trailing braces are split off words."""
     line = 1
     for quoted, quote, comment, end, word in _TOKEN.findall(text.removeprefix(BYTE_ORDER_MARK)):
         position = Position(file, line)
         if end:
             line += 1
-        elif word and (glued := _GLUED.fullmatch(word)):
-            if glued["brace"] == _CLOSE:
-                text = f"the brace in {word!r} is part of the word: it must stand on a line of its own"
+        elif word and (attached := _GLUED.fullmatch(word)):
+            if attached["brace"] == _CLOSE:
+                text = f"the brace in {word!r} is part of the word: it must be on its own line"
                 problems.append(Problem(position, text))
-            yield Token(glued["word"], position)
-            yield Token(glued["brace"], position, glued=glued["brace"] == _OPEN)
+            yield Token(attached["word"], position)
+            yield Token(attached["brace"], position, glued=attached["brace"] == _OPEN)
         elif word:
             yield Token(word, position)
         elif not comment:
             if not quote:
-                problems.append(Problem(position, "the quote that opens here is never closed"))
+                problems.append(Problem(position, "unterminated quote"))
             yield Token(quoted.replace('\\"', '"'), position, quoted=True)
             line += quoted.count("\n")
 
 
 @dataclass
 class _Parser:
-    """Reads the words of all files from left to right, with the place that it has reached."""
+    """A recursive descent parser with error recovery."""
 
     files: Sequence[tuple[str, str]]
     problems: list[Problem] = field(default_factory=list)
     snippets: dict[str, list[Token]] = field(default_factory=dict)
     imports: int = 0
     closed: Position | None = None
-    """Where the last server block was closed: the likely culprit when one ends too early."""
+    """The closing brace of the last server block, reported if directives follow it."""
 
     astray: bool = False
-    """Lines were found outside of every block, so that one more closing brace is to be expected."""
+    """Directives were found outside a block, so the next unmatched closing brace is no separate error."""
 
     unread: list[Position] = field(default_factory=list)
-    """Imports from places that are not among the files."""
 
     def corefile(self) -> Corefile:
         name, text = self.files[0]
@@ -235,8 +235,6 @@ class _Parser:
         )
         return Corefile(tuple(blocks), tuple(problems), tuple(self.unread))
 
-    # --- the text, word by word -----------------------------------------------------------------------------------
-
     def _peek(self) -> Token | None:
         return self._tokens[self._next] if self._next < len(self._tokens) else None
 
@@ -245,7 +243,7 @@ class _Parser:
         return self._tokens[self._next - 1]
 
     def _line(self) -> list[Token]:
-        """What is left of the line, braces included."""
+        """Return the remaining tokens of the line without consuming them."""
         end = self._next
         while end < len(self._tokens) and self._tokens[end].position == self._tokens[self._next].position:
             end += 1
@@ -257,17 +255,15 @@ class _Parser:
     def _remark(self, position: Position, text: str) -> None:
         self.problems.append(Problem(position, text, fatal=False))
 
-    # --- the top level --------------------------------------------------------------------------------------------
-
     def _top(self, *, first: bool) -> ServerBlock | None:
-        """One server block, snippet or import, or a line that should not be there."""
+        """Parse one top-level item: a server block, a snippet, an import or a stray line."""
         token = self._tokens[self._next]
         if token.closes:
             self._take()
             if not self.astray and self._peek():
-                self._fail(token.position, "a closing brace too many: no block is open here")
+                self._fail(token.position, "unmatched closing brace")
             elif not self.astray:
-                text = "a closing brace too many: it is taken for a zone, and what is added below it is refused"
+                text = "unmatched closing brace: CoreDNS parses it as a zone and will reject any block added below it"
                 self._remark(token.position, text)
             self.astray = False
             return None
@@ -276,7 +272,7 @@ class _Parser:
             return None
         if token.opens:
             self._take()
-            self._fail(token.position, "a block without an address")
+            self._fail(token.position, "server block without an address")
             self._directives(token.position)
             return None
         words = self._address_words()
@@ -287,7 +283,7 @@ class _Parser:
                 return None
             return ServerBlock(self._addresses(words), self._directives(None), token.position)
         if following.glued:
-            text = f"the brace in {words[-1].text + _OPEN!r} is taken for a part of the name, which nobody asks for"
+            text = f"the brace in {words[-1].text + _OPEN!r} is parsed as part of the zone name: add a space before it"
             self._remark(following.position, text)
             words[-1] = replace(words[-1], text=words[-1].text + _OPEN)
         opened = self._take().position
@@ -297,23 +293,23 @@ class _Parser:
         return ServerBlock(self._addresses(words), self._directives(opened), token.position)
 
     def _address_words(self) -> list[Token]:
-        """The words up to a brace or the end of the line; a trailing comma leads on to the next line."""
+        """Consume tokens up to a brace or the end of the line. A trailing comma continues the line."""
         words = [self._take()]
         while (token := self._peek()) and not token.opens:
             if token.position != words[-1].position and not words[-1].text.endswith(","):
                 break
             words.append(self._take())
         if words[-1].text.endswith(","):
-            self._fail(words[-1].position, "another address is expected behind the comma")
+            self._fail(words[-1].position, "expected an address after the comma")
         return words
 
     def _outside(self, words: list[Token]) -> None:
         name, position = words[0].text, words[0].position
         if not self.astray:
-            reason = ", or lacks its brace"
+            reason = " or lacks an opening brace"
             if name in PLUGINS:
-                reason = f": the brace at {self.closed} closes it too early" if self.closed else ""
-            self._fail(position, f"{name!r} stands outside of every server block{reason}")
+                reason = f": the brace at {self.closed} closes the block too early" if self.closed else ""
+            self._fail(position, f"{name!r} is outside a server block{reason}")
         self.astray = self.astray or name in PLUGINS
         if (token := self._peek()) and token.opens:
             self._nested(self._take().position)
@@ -326,78 +322,75 @@ class _Parser:
         scheme, separator, rest = text.rpartition("://")
         scheme = scheme.lower() if separator else "dns"
         if scheme not in PORTS:
-            remark = f"unknown scheme {scheme!r}{did_you_mean(scheme, PORTS)}: all of {text!r} is taken for a zone"
-            self._remark(position, remark)
+            warning = f"{text!r} is parsed as a zone name: unknown scheme {scheme!r}{did_you_mean(scheme, PORTS)}"
+            self._remark(position, warning)
             scheme, rest = "dns", text
         host, colon, port = rest.rpartition(":")
         if port.startswith("{"):
-            port = ""  # it comes from the environment
+            port = ""  # an environment variable
         elif colon and not port:
-            self._fail(position, f"a port is expected behind the colon of {rest!r}")
+            self._fail(position, f"expected a port after the colon in {rest!r}")
         elif not port.isdigit():
             if colon and not {"/", _OPEN} & {*port}:
-                self._remark(position, f"{port!r} is no port, so that all of {rest!r} is taken for a zone")
+                self._remark(position, f"{rest!r} is parsed as a zone name: invalid port {port!r}")
             host, port = rest, ""
         elif not 0 < int(port) < 1 << 16:
-            self._fail(position, f"{port!r} is no port")
+            self._fail(position, f"invalid port {port!r}")
             port = ""
         if "," in host:
-            self._remark(position, f"{host!r} is taken for one zone: a space must follow a comma")
+            self._remark(position, f"{host!r} is parsed as one zone name: a space must follow a comma")
         number = int(port or PORTS[scheme])
         return [Address(scheme, zone, number, position) for zone in zones_of(host)]
 
     def _note_zones_used_twice(self, blocks: Iterable[ServerBlock]) -> None:
-        """Blocks that listen at addresses of their own, or answer some askers only, may share a zone with others."""
+        """Report duplicate addresses. Blocks with `bind` or `view` may share a zone."""
         seen: dict[tuple[str, str, int], Position] = {}
         for block in blocks:
             if block.first("bind") or block.first("view"):
                 continue
             for address in block.addresses:
-                before = seen.setdefault((address.scheme, address.zone, address.port), address.position)
-                if before is not address.position:
+                previous = seen.setdefault((address.scheme, address.zone, address.port), address.position)
+                if previous is not address.position:
                     zone = f"{address.zone}:{address.port}"
-                    self._fail(address.position, f"the zone {zone} has a server block already, at {before}")
-
-    # --- blocks ---------------------------------------------------------------------------------------------------
+                    self._fail(address.position, f"zone {zone} is already defined at {previous}")
 
     def _directives(self, opened: Position | None) -> tuple[Directive, ...]:
-        """The directives of a server block, up to its closing brace; a file of one block may do without (None)."""
-        found: list[Directive] = []
+        """Parse the body of a server block. `opened` is None for a single-block file without braces."""
+        directives: list[Directive] = []
         while token := self._peek():
             if token.closes:
-                self._close(found)
+                self._close(directives)
                 self.closed = token.position
-                return tuple(found)
+                return tuple(directives)
             if opened and self._begins_server_block():
-                self._fail(opened, f"the block that opens here is not closed before the next one, at {token.position}")
-                return tuple(found)
+                self._fail(opened, f"block is not closed before the server block at {token.position}")
+                return tuple(directives)
             if token.text == "import":
                 self._import()
                 continue
             directive = self._directive()
             if directive.name not in PLUGINS and not directive.name.startswith("{"):
-                like = did_you_mean(directive.name, PLUGINS)
-                self._fail(directive.position, f"unknown directive {directive.name!r}{like}")
-            found.append(directive)
+                suggestion = did_you_mean(directive.name, PLUGINS)
+                self._fail(directive.position, f"unknown directive {directive.name!r}{suggestion}")
+            directives.append(directive)
         if opened:
-            self._fail(opened, "the block that opens here is never closed")
-        return tuple(found)
+            self._fail(opened, "unclosed block")
+        return tuple(directives)
 
     def _nested(self, opened: Position) -> tuple[Directive, ...]:
-        """The lines of a directive's own block."""
-        found: list[Directive] = []
+        directives: list[Directive] = []
         while token := self._peek():
             if token.closes:
-                self._close(found)
-                return tuple(found)
+                self._close(directives)
+                return tuple(directives)
             if self._begins_server_block():
                 break
             if token.text == "import" and not token.quoted:
                 self._import()
             else:
-                found.append(self._directive())
-        self._fail(opened, "the block that opens here is never closed")
-        return tuple(found)
+                directives.append(self._directive())
+        self._fail(opened, "unclosed block")
+        return tuple(directives)
 
     def _directive(self) -> Directive:
         head = self._take()
@@ -407,27 +400,24 @@ class _Parser:
         token = self._peek()
         if token and token.glued:
             word = [head.text, *arguments][-1] + _OPEN
-            self._fail(token.position, f"the brace in {word!r} is part of the word: it must be a word of its own")
+            self._fail(token.position, f"the brace in {word!r} is part of the word: add a space before it")
         block = self._nested(self._take().position) if token and token.opens else ()
         return Directive(head.text, tuple(arguments), head.position, block)
 
     def _close(self, lines: Sequence[Directive]) -> None:
         brace = self._take()
         if lines and lines[-1].position == brace.position and not lines[-1].block:
-            self._fail(brace.position, "the closing brace must stand on a line of its own")
+            self._fail(brace.position, "the closing brace must be on its own line")
 
     def _begins_server_block(self) -> bool:
-        """Whether a line in a block looks like the beginning of another server block: zones, and an opening brace."""
+        """Return whether the next line looks like a server block header, which indicates an unclosed block."""
         line = self._line()
-        before = self._tokens[self._next - 1] if self._next else None
-        starts = before is None or before.position != line[0].position
+        previous = self._tokens[self._next - 1] if self._next else None
+        starts = previous is None or previous.position != line[0].position
         zone = not line[0].quoted and line[0].text not in PLUGINS and re.search(r"[.:]", line[0].text)
         return bool(starts and line[-1].opens and zone)
 
-    # --- imports and snippets -------------------------------------------------------------------------------------
-
     def _define(self, name: str, position: Position, opened: Position) -> None:
-        """Keep a snippet's words."""
         depth, words = 1, list[Token]()
         while token := self._peek():
             depth += token.opens - token.closes
@@ -436,13 +426,13 @@ class _Parser:
                 break
             words.append(token)
         if depth:
-            self._fail(opened, "the snippet that opens here is never closed")
+            self._fail(opened, "unclosed snippet")
         if name in self.snippets:
-            self._fail(position, f"the snippet {name!r} is there already")
+            self._fail(position, f"snippet {name!r} is already defined")
         self.snippets[name] = words
 
     def _import(self) -> None:
-        """Put what is imported in the place of the line that says so."""
+        """Replace an import line with the imported tokens."""
         start = self._next
         head, *rest = self._line()
         self._next += 1 + len(rest)
@@ -450,9 +440,9 @@ class _Parser:
         words: list[Token] = []
         if self.imports > IMPORT_LIMIT:
             if self.imports == IMPORT_LIMIT + 1:
-                self._fail(head.position, f"more than {IMPORT_LIMIT} imports: they go round in a circle")
+                self._fail(head.position, f"import cycle: more than {IMPORT_LIMIT} imports")
         elif not rest:
-            self._fail(head.position, "import names neither a snippet nor a file")
+            self._fail(head.position, "import needs a snippet or file")
         elif len(rest) > 1:
             self._fail(head.position, "import takes one snippet or file")
         elif rest[0].text in self.snippets:
@@ -470,36 +460,36 @@ class _Parser:
         elif folder in OWN_FOLDERS and not pattern.startswith("{"):
             config_map = "coredns"
         else:
-            self._remark(position, f"what the import {pattern!r} brings in is in neither ConfigMap, and was not read")
+            self._remark(position, f"import {pattern!r} was not read: it is outside the known ConfigMaps")
             self.unread.append(position)
             return []
-        found = sorted(file for file in self.files[1:] if fnmatchcase(file[0], f"{config_map}/{name}"))
+        matches = sorted(file for file in self.files[1:] if fnmatchcase(file[0], f"{config_map}/{name}"))
         if name.count("*") > 1:
             self._fail(position, f"{pattern!r} has more than one wildcard")
         elif fnmatchcase(_OF_KUBELET, name):
-            self._fail(position, f"{pattern!r} takes in folders of the mounted ConfigMap too: add an ending to it")
-        elif not found and "*" in name:
-            self._remark(position, f"nothing matches the import {pattern!r}")
-        elif not found:
-            self._fail(position, f"{pattern!r} is neither a snippet nor a file that is there")
-        return found
+            self._fail(position, f"{pattern!r} also matches directories of the ConfigMap volume: add a file extension")
+        elif not matches and "*" in name:
+            self._remark(position, f"import {pattern!r} matches no file")
+        elif not matches:
+            self._fail(position, f"snippet or file {pattern!r} not found")
+        return matches
 
 
 def zones_of(text: str) -> list[str]:
-    """The zones that an address's host part stands for: itself, or the reverse zones of a network."""
+    """Return the zones for the host part of an address: the name itself, or the reverse zones of a CIDR."""
     try:
         network = ip_network(text) if "/" in text else None
     except ValueError:
         network = None
     if network is None:
         return [canonical(text)]
-    bits = 8 if network.version == 4 else 4  # that one label of a reverse name stands for
+    bits = 8 if network.version == 4 else 4  # per label of a reverse name
     labels = max(1, -(-network.prefixlen // bits))
-    spare = network.max_prefixlen // bits - labels
+    host_labels = network.max_prefixlen // bits - labels
     parts = network.subnets(new_prefix=bits * labels)
-    return [part.network_address.reverse_pointer.split(".", spare)[-1] for part in parts]
+    return [part.network_address.reverse_pointer.split(".", host_labels)[-1] for part in parts]
 
 
 def canonical(name: str) -> str:
-    """A name as this project writes it: lower case, without its final dot; "." for the root."""
+    """Return the name in lower case without the trailing dot, or "." for the root."""
     return name.rstrip(".").lower() or "."

@@ -12,7 +12,7 @@ from analysis.facts.findings import gap_findings
 
 
 def judge_no_leftovers(plan: Plan, inventory: Inventory) -> Verdict:
-    """NET-POD-014: no test pod of an earlier run is there."""
+    """Verify that no test pod of an earlier run remains (NET-POD-014)."""
     by_region: defaultdict[str, list[str]] = defaultdict(list)
     for pod in inventory.leftover_pods:
         by_region[pod.region].append(f"{pod.namespace}/{pod.name}")
@@ -22,10 +22,9 @@ def judge_no_leftovers(plan: Plan, inventory: Inventory) -> Verdict:
         examined=sum(region.name in known for region in plan.regions),
         what="clusters",
         violations=[
-            Finding(f"cluster {region}", "no test pods of earlier runs", f"{len(names)}: {listed(sorted(names))}")
+            Finding(f"cluster {region}", "no leftover pods", f"{len(names)} left over: {listed(sorted(names))}")
             for region, names in sorted(by_region.items())
         ],
         gaps=gap_findings(inventory.gaps) + unseen_regions(plan, known, "its pods"),
         cause="an earlier run ended before it could clean up" if by_region else None,
-        remedy="delete the pods, or let the next run sweep them once they have expired",
     )

@@ -11,15 +11,15 @@ from analysis.facts import PathQuality, RegionPairQuality
 from analysis.facts.findings import gap_findings
 
 
-def judge_round_trips(plan: Plan, quality: PathQuality) -> Verdict:
-    """NET-POD-012: the median round trip between pods of two regions is hardly above that between their nodes."""
+def judge_round_trips(plan: Plan, performance: PathQuality) -> Verdict:
+    """Verify that the median pod RTT exceeds the node RTT by at most the budget (NET-POD-012)."""
     budget = plan.budgets.rtt_overhead
     violations: list[Finding] = []
-    gaps = gap_findings(quality.gaps) + _unmeasured(plan, quality.pairs)
+    gaps = gap_findings(performance.gaps) + _unmeasured(plan, performance.pairs)
     overheads: list[timedelta] = []
-    for pair in quality.pairs:
+    for pair in performance.pairs:
         if pair.pod_rtt is None or pair.node_rtt is None:
-            gaps.append(Finding(_pair(pair), "round trips of pods and nodes", pair.detail or "not measured"))
+            gaps.append(Finding(_pair(pair), "pod and node RTT", pair.detail or "not measured"))
             continue
         overhead = timedelta(seconds=pair.pod_rtt - pair.node_rtt)
         overheads.append(overhead)
@@ -27,47 +27,47 @@ def judge_round_trips(plan: Plan, quality: PathQuality) -> Verdict:
             violations.append(
                 Finding(
                     _pair(pair),
-                    f"at most {_ms(budget)} above the node-to-node time of {_ms(pair.node_rtt)}",
-                    f"{_ms(pair.pod_rtt)} between pods, {_ms(overhead)} above, medians of {pair.samples} echoes",
-                    "packets take a detour, or a node on the way is overloaded",
+                    f"at most {_ms(budget)} above the node RTT of {_ms(pair.node_rtt)}",
+                    f"pod RTT {_ms(pair.pod_rtt)}, overhead {_ms(overhead)} (medians of {pair.samples} probes)",
+                    "pod traffic takes a longer path, or a node on the path is overloaded",
                 )
             )
     return conclude(
-        expected=f"round trips between pods of two regions take at most {_ms(budget)} more than those of their nodes",
+        expected=f"inter-region pod latency exceeds node latency by at most {_ms(budget)}",
         examined=len(overheads),
-        measured=f"at most {_ms(max([timedelta(0), *overheads]))} above nodes, of {_ms(budget)} allowed",
-        what="directions between regions",
+        measured=f"highest RTT overhead {_ms(max([timedelta(0), *overheads]))}, budget {_ms(budget)}",
+        what="ordered region pairs",
         violations=violations,
         gaps=gaps,
     )
 
 
-def judge_throughput(plan: Plan, quality: PathQuality) -> Verdict:
-    """NET-POD-013: pods of two regions get the planned share of the throughput between their nodes."""
-    share = plan.budgets.throughput_ratio
+def judge_throughput(plan: Plan, performance: PathQuality) -> Verdict:
+    """Verify that pod throughput reaches the planned fraction of node throughput (NET-POD-013)."""
+    min_ratio = plan.budgets.throughput_ratio
     violations: list[Finding] = []
-    gaps = gap_findings(quality.gaps) + _unmeasured(plan, quality.pairs)
-    shares: list[float] = []
-    for pair in quality.pairs:
+    gaps = gap_findings(performance.gaps) + _unmeasured(plan, performance.pairs)
+    ratios: list[float] = []
+    for pair in performance.pairs:
         if pair.pod_throughput is None or not pair.node_throughput:
-            gaps.append(Finding(_pair(pair), "throughput of pods and nodes", pair.detail or "not measured"))
+            gaps.append(Finding(_pair(pair), "pod and node throughput", pair.detail or "not measured"))
             continue
-        reached = pair.pod_throughput / pair.node_throughput
-        shares.append(reached)
-        if reached < share:
+        ratio = pair.pod_throughput / pair.node_throughput
+        ratios.append(ratio)
+        if ratio < min_ratio:
             violations.append(
                 Finding(
                     _pair(pair),
-                    f"at least {share:.0%} of the {_mb(pair.node_throughput)} between nodes",
-                    f"{_mb(pair.pod_throughput)}, {reached:.0%}",
-                    "encapsulation without offload, an MTU that fragments, or a shaped tunnel device",
+                    f"at least {min_ratio:.0%} of the {_mb(pair.node_throughput)} between nodes",
+                    f"{_mb(pair.pod_throughput)}, {ratio:.0%} of node throughput",
+                    "encapsulation without offload, fragmentation, or traffic shaping on the tunnel device",
                 )
             )
     return conclude(
-        expected=f"pods of two regions get at least {share:.0%} of the throughput between their nodes",
-        examined=len(shares),
-        measured=f"at least {min(shares, default=0):.0%} of what nodes get, with {share:.0%} required",
-        what="directions between regions",
+        expected=f"inter-region pod throughput is at least {min_ratio:.0%} of node throughput",
+        examined=len(ratios),
+        measured=f"at least {min(ratios, default=0):.0%} of node throughput, {min_ratio:.0%} required",
+        what="ordered region pairs",
         violations=violations,
         gaps=gaps,
     )
@@ -80,7 +80,7 @@ def _pair(pair: RegionPairQuality) -> str:
 def _unmeasured(plan: Plan, pairs: Iterable[RegionPairQuality]) -> list[Finding]:
     measured = {(pair.source_region, pair.target_region) for pair in pairs}
     return [
-        Finding(f"{a.name} -> {b.name}", "to be measured", "it was not")
+        Finding(f"{a.name} -> {b.name}", "a measurement", "not measured")
         for a, b in plan.ordered_pairs()
         if (a.name, b.name) not in measured
     ]

@@ -1,8 +1,7 @@
-"""Which pairs of pods to probe when there are too many: every ordered pair of nodes, with even load on the pods.
+"""Sample the pod pairs to probe when the full connectivity matrix is too large.
 
-The number of pairs of pods grows with the square of the pods, and a mesh has many pods on each node that share its
-routes, its tunnels and its filters. So a sample gives up pairs of pods and never a pair of nodes. It is drawn from a
-seed alone: the same nodes, pods and seed give the same sample, which makes a recorded matrix reproducible.
+Pod pairs grow quadratically, but pods on one node share its routes, tunnels and packet filters. A sample therefore
+omits pod pairs and never a node pair. It is deterministic for a given seed.
 """
 
 from __future__ import annotations
@@ -17,12 +16,11 @@ from analysis.facts import Sampling
 
 @dataclass(frozen=True)
 class Choice:
-    """Whom each pod probes.
+    """The probe targets of each pod.
 
     Attributes:
-        targets: for every pod the indexes of its targets, beginning behind its own, so that not all knock at the same
-            door at once.
-        sampling: what was chosen from what; None when every pod probes every other.
+        targets: the target indexes per pod, starting after its own index to spread the load on listeners.
+        sampling: None for a full matrix.
     """
 
     targets: tuple[tuple[int, ...], ...]
@@ -30,54 +28,53 @@ class Choice:
 
 
 def choose_pairs(nodes: Sequence[Hashable], *, limit: int, seed: str) -> Choice:
-    """Every ordered pair of pods where there are at most `limit`, else a sample of about so many.
+    """Select all ordered pod pairs or, if there are more than `limit`, a sample of about that size.
 
-    A sample holds at least one pair of pods for every ordered pair of distinct nodes, even where these alone are more
-    than `limit`, and every pod probes and is probed. Pods of one node send equally often, and are probed equally often,
-    but for one. The effort is that of the pairs of nodes and the chosen pairs of pods.
+    A sample covers every ordered pair of distinct nodes and uses every pod as source and target, even if that exceeds
+    `limit`. The loads of the pods on one node differ by at most one. Time is linear in the sample size.
 
     Args:
-        nodes: the node of every pod.
-        limit: ordered pairs of pods that are not too many.
-        seed: what the sample is drawn from, the run's id for instance.
+        nodes: the node of each pod.
+        limit: the maximum number of pairs in a full matrix.
+        seed: the random seed, such as the run id.
     """
-    number = len(nodes)
-    possible = number * (number - 1)
+    pod_count = len(nodes)
+    possible = pod_count * (pod_count - 1)
     if possible <= limit:
-        return Choice(tuple((*range(own + 1, number), *range(own)) for own in range(number)))
+        return Choice(tuple((*range(source + 1, pod_count), *range(source)) for source in range(pod_count)))
     pods_of: dict[Hashable, list[int]] = {}
     for pod, node in enumerate(nodes):
         pods_of.setdefault(node, []).append(pod)
     groups = list(pods_of.values())
-    chosen = _sample(groups, limit, Random(seed))  # noqa: S311 - to spread load, not to keep a secret
+    chosen = _sample(groups, limit, Random(seed))  # noqa: S311 - not used for security
     return Choice(
-        tuple(_from_successor(own, targets) for own, targets in enumerate(chosen)),
+        tuple(_from_successor(source, targets) for source, targets in enumerate(chosen)),
         Sampling(seed, len(groups) * (len(groups) - 1), sum(map(len, chosen)), possible),
     )
 
 
-def _from_successor(own: int, targets: list[int]) -> tuple[int, ...]:
-    return tuple(sorted(targets, key=lambda target: (target < own, target)))
+def _from_successor(source: int, targets: list[int]) -> tuple[int, ...]:
+    return tuple(sorted(targets, key=lambda target: (target < source, target)))
 
 
 def _sample(groups: Sequence[Sequence[int]], limit: int, random: Random) -> list[list[int]]:
-    """The targets of every pod. Each node deals out its pods in turn, to send and to receive, from a random one on."""
+    """Return the targets of each pod, using each node's pods round-robin from a random offset."""
     targets: list[list[int]] = [[] for group in groups for _pod in group]
     peers = len(groups) - 1
     if not peers:
         return targets
-    most = max(map(len, groups))
-    # So many that every pod of the fullest node gets a turn, whatever the limit.
-    share = max(1, limit // (len(groups) * peers), -(-most // peers))
+    max_pods = max(map(len, groups))
+    # Pod pairs per node pair: at least enough to use every pod of the largest node.
+    quota = max(1, limit // (len(groups) * peers), -(-max_pods // peers))
     sender = [random.randrange(len(group)) for group in groups]
     receiver = [random.randrange(len(group)) for group in groups]
     for a, sources in enumerate(groups):
         for b, sinks in enumerate(groups):
             if a == b:
                 continue
-            pairs = min(share, len(sources) * len(sinks))
-            # Both turn in step and meet the same partner after `cycle` pairs: from then on the targets are one ahead.
-            # The incomplete cycle goes last and is not shifted, so that the next pair of nodes carries on evenly.
+            pairs = min(quota, len(sources) * len(sinks))
+            # Pairs repeat after `cycle` steps, so each cycle shifts the targets by one. The last, possibly incomplete
+            # cycle is not shifted, which keeps the load even for the next node pair.
             cycle = lcm(len(sources), len(sinks))
             last = (pairs - 1) // cycle
             for pair in range(pairs):

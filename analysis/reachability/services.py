@@ -10,16 +10,12 @@ from analysis.facts.findings import OUTCOME_WORDS, gap_findings, place
 
 
 def judge_remote_services(plan: Plan, paths: Paths) -> Verdict:
-    """NET-POD-008: where service ranges are routed, the DNS service of every other cluster answers at its ClusterIP.
-
-    Where they are not, an address that the own service range holds too must lead to the own cluster, which is asked for
-    what only it can know.
-    """
+    """Verify that kube-dns ClusterIPs work across clusters if routed, and stay local otherwise (NET-POD-008)."""
     if not plan.services_routed:
         return _judge_services_stay_at_home(plan, paths)
     expected = "pods reach the kube-dns ClusterIP of every other cluster, over TCP and UDP"
     conclusive = [probe for probe in paths.services if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
-    tried = {(probe.source.region, probe.target_region) for probe in paths.services}
+    probed = {(probe.source.region, probe.target_region) for probe in paths.services}
     failed = {
         (
             place(probe.source),
@@ -34,16 +30,16 @@ def judge_remote_services(plan: Plan, paths: Paths) -> Verdict:
     return conclude(
         expected=expected,
         examined=len(conclusive),
-        what="queries to remote DNS services",
+        what="queries to kube-dns ClusterIPs",
         violations=[
             Finding(
                 f"{listed(sorted(sources))} -> kube-dns of {target}",
-                "an answer",
+                "a DNS response",
                 problem,
-                "no route to the remote service range, or no node there translates the ClusterIP",
+                "no route to the remote service CIDR, or no remote node performs DNAT for the ClusterIP",
             )
-            for sources, things in together(failed)
-            for target, problem in things
+            for sources, failures in together(failed)
+            for target, problem in failures
         ],
         gaps=[
             *gap_findings(paths.gaps, "services"),
@@ -55,55 +51,59 @@ def judge_remote_services(plan: Plan, paths: Paths) -> Verdict:
                 if probe.outcome is ProbeOutcome.INCONCLUSIVE
             ),
             *(
-                Finding(f"{a.name} -> kube-dns of {b.name}", "a query", "none was made")
+                Finding(f"{a.name} -> kube-dns of {b.name}", "a query", "not queried")
                 for a, b in plan.ordered_pairs()
-                if (a.name, b.name) not in tried
+                if (a.name, b.name) not in probed
             ),
         ],
     )
 
 
 def _judge_services_stay_at_home(plan: Plan, paths: Paths) -> Verdict:
-    ranges = {region.name: region.service_cidr for region in plan.regions}
-    probes = [probe for probe in paths.services if probe.source.region in ranges]
-    tried = {probe.source.region for probe in probes}
-    shared = [probe for probe in probes if probe.address in ranges[probe.source.region]]
-    told = [probe for probe in shared if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
-    unclear = {
-        (probe.source.region, probe.detail or "it could not be told which cluster answered")
-        for probe in shared
+    cidrs = {region.name: region.service_cidr for region in plan.regions}
+    probes = [probe for probe in paths.services if probe.source.region in cidrs]
+    probed = {probe.source.region for probe in probes}
+    local = [probe for probe in probes if probe.address in cidrs[probe.source.region]]
+    conclusive = [probe for probe in local if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
+    inconclusive = {
+        (probe.source.region, probe.detail or "the responding cluster is unknown")
+        for probe in local
         if probe.outcome is ProbeOutcome.INCONCLUSIVE
         or (probe.outcome is ProbeOutcome.OPEN and not probe.answered_by and probe.target_region == probe.source.region)
     }
-    wrong: dict[tuple[str, tuple[str, str, str]], None] = {}
-    for probe in told:
-        where = f"{probe.address}:53 over {probe.protocol.value.upper()}"
+    failed: dict[tuple[str, tuple[str, str, str]], None] = {}
+    for probe in conclusive:
+        target = f"{probe.address}:53 over {probe.protocol.value.upper()}"
         if probe.outcome is not ProbeOutcome.OPEN:
-            cause = "no node there translates the ClusterIP, or the cluster's DNS is down"
-            wrong[place(probe.source), (where, OUTCOME_WORDS[probe.outcome], cause)] = None
+            cause = "the node performs no DNAT for the ClusterIP, or cluster DNS is down"
+            failed[place(probe.source), (target, OUTCOME_WORDS[probe.outcome], cause)] = None
         elif probe.answered_by not in ("", probe.source.region):
-            cause = "a route takes packets for a ClusterIP to another cluster"
-            wrong[place(probe.source), (where, f"answered by the DNS of {probe.answered_by}", cause)] = None
-    elsewhere = {
-        f"{probe.source.region} reaches {probe.address}, a ClusterIP of {probe.target_region}, though none is routed"
+            cause = "the ClusterIP is routed to another cluster"
+            failed[place(probe.source), (target, f"answered by the DNS of {probe.answered_by}", cause)] = None
+    warnings = {
+        f"{probe.source.region} reaches ClusterIP {probe.address} of {probe.target_region}, "
+        "although cni.services_routed is false"
         for probe in probes
         if probe.outcome is ProbeOutcome.OPEN
-        and probe.address not in ranges[probe.source.region]
+        and probe.address not in cidrs[probe.source.region]
         and probe.target_region != probe.source.region
     }
     return conclude(
-        expected="a ClusterIP, which is not routed between clusters, leads to the own cluster's service",
-        examined=len(told) or len(probes),
-        what="queries to DNS services",
+        expected="ClusterIPs in the local service CIDR are served by the local cluster",
+        examined=len(conclusive) or len(probes),
+        what="queries to kube-dns ClusterIPs",
         violations=[
-            Finding(f"{listed(sorted(sources))} -> {where}", "an answer of the own cluster's DNS", observed, cause)
-            for sources, things in together(wrong)
-            for where, observed, cause in things
+            Finding(f"{listed(sorted(sources))} -> {target}", "a response from the local DNS", observed, cause)
+            for sources, failures in together(failed)
+            for target, observed, cause in failures
         ],
         gaps=[
             *gap_findings(paths.gaps, "services"),
-            *(Finding(f"pods of {region}", "to learn whose DNS answers", why) for region, why in sorted(unclear)),
-            *unseen_regions(plan, tried, "an answer of its DNS"),
+            *(
+                Finding(f"pods of {region}", "an attributable response", reason)
+                for region, reason in sorted(inconclusive)
+            ),
+            *unseen_regions(plan, probed, "a DNS response"),
         ],
-        warnings=sorted(elsewhere),
+        warnings=sorted(warnings),
     )

@@ -1,4 +1,4 @@
-"""Load balancers in front of Services: some clouds tell their addresses, and others, like AWS, only their names."""
+"""Resolve the IPv4 addresses of LoadBalancer Services."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from kube.cluster import KubeObject
 
 
 def balancer_addresses(service: KubeObject) -> tuple[list[IPv4Address], list[str]]:
-    """The addresses of a Service's load balancers, and which names the runner cannot resolve, with the reason.
+    """Return a Service's load balancer addresses, and "HOSTNAME: ERROR" for each failed lookup.
 
-    The name of an internal load balancer is public too, and leads to private addresses.
+    AWS reports hostnames only. They are resolved on the runner, since even internal ones are in public DNS.
     """
     addresses: list[IPv4Address] = []
     unresolved: list[str] = []
@@ -21,8 +21,8 @@ def balancer_addresses(service: KubeObject) -> tuple[list[IPv4Address], list[str
             addresses.append(address)
         elif name := balancer.get("hostname"):
             try:
-                found = socket.getaddrinfo(name, None, socket.AF_INET, socket.SOCK_STREAM)
-                addresses += (IPv4Address(place[0]) for *_, place in found)
+                records = socket.getaddrinfo(name, None, socket.AF_INET, socket.SOCK_STREAM)
+                addresses += (IPv4Address(sockaddr[0]) for *_, sockaddr in records)
             except OSError as error:
                 unresolved.append(f"{name}: {error.strerror}")
     return addresses, unresolved

@@ -1,1 +1,1 @@
-"""DNS: the names that the database is found by."""
+"""Checks of cluster DNS and cross-cluster name resolution."""

@@ -7,30 +7,90 @@ requirements:
   NET-DNS-001:
     title: Within the cluster domain, every cluster forwards the zones of the other regions and no unplanned zone.
     severity: blocker
+    method:
+      observation: >-
+        Parses every cluster's Corefile, with its imports from the ConfigMaps `coredns` and `coredns-custom`. A region's
+        zone is `NAMESPACE.svc.cluster.local`. Zones outside `cluster.local` and the cluster's own zone are ignored.
+      met: >-
+        Queries for each other region's zone reach a `forward` for exactly that zone, and no further zone is forwarded.
+      violated: A remote zone has no `forward`, another plugin serves it first, or an unplanned zone is forwarded.
+      inconclusive: A cluster's configuration could not be read, or it imports files from outside those ConfigMaps.
+    remedy: >-
+      Check `database.namespaces` in the environment file. If the file is correct, add a server block with `forward` for
+      each remote zone to ConfigMap `kube-system/coredns` or `coredns-custom`, and remove unplanned zones.
     layer: dns
     causes: [dns-failure, NET-POD-008]
 
   NET-DNS-002:
     title: No cluster forwards queries for existing names of its own zone, and clusters form no forwarding loop.
     severity: critical
+    method:
+      observation: >-
+        Parses every cluster's Corefile, with its imports from the ConfigMaps `coredns` and `coredns-custom`. Follows
+        each forwarded zone from cluster to cluster by the addresses of their DNS Services.
+      met: >-
+        No cluster forwards its own zone, and no zone is forwarded in a loop. A `fallthrough` that forwards only
+        nonexistent local names produces a remark.
+      violated: A cluster forwards its own zone without consulting the kubernetes plugin, or forwards form a loop.
+      inconclusive: >-
+        A configuration or an imported file could not be read, or a DNS load balancer's hostname did not resolve.
+    remedy: >-
+      Check `database.namespaces` in the environment file. If the file is correct, remove the forward for the cluster's
+      own zone, and forward each remote zone directly to the cluster that owns it.
     layer: dns
     causes: [dns-failure, NET-POD-008]
 
   NET-DNS-003:
     title: Every forwarded zone in the cluster domain is named after a namespace that exists in its region.
     severity: critical
+    method:
+      observation: >-
+        Parses every cluster's Corefile, with its imports from the ConfigMaps `coredns` and `coredns-custom`. Looks up
+        the namespace of each forwarded zone under `cluster.local` in the region that owns it.
+      met: Every such zone is named after the planned namespace of a region, and that namespace exists there.
+      violated: A zone matches no planned namespace, or the namespace does not exist.
+      inconclusive: A configuration, an imported file or a namespace could not be read, or no such zone is forwarded.
+    remedy: >-
+      Check `database.namespaces` in the environment file. If the file is correct, correct the zone name or create the
+      namespace.
     layer: dns
     causes: [dns-failure, NET-POD-008]
 
   NET-DNS-004:
     title: The Corefile parses, and the DNS servers are Ready and log no rejection of it.
     severity: blocker
+    method:
+      observation: >-
+        Parses every cluster's Corefile, with its imports from the ConfigMaps `coredns` and `coredns-custom`. Validates
+        it for each running CoreDNS release. Reads the status and the last 2000 log lines of the `k8s-app=kube-dns` pods
+        in `kube-system`.
+      met: >-
+        The Corefile has no fatal error. Every cluster has DNS pods; all are Ready and have logged no configuration
+        error or loop since their last start or reload. Non-fatal problems produce remarks.
+      violated: The Corefile has a fatal error, a cluster has no DNS pod, or a pod is not Ready or logs such an error.
+      inconclusive: A configuration, an imported file or a log could not be read.
+    remedy: >-
+      Correct the reported line before restarting CoreDNS: running servers keep their previous configuration, but new
+      ones cannot start. Inspect the pods with `kubectl -n kube-system logs -l k8s-app=kube-dns`.
     layer: dns
     causes: [dns-failure, NET-POD-008]
 
   NET-DNS-005:
-    title: Forwarded queries go to the present DNS addresses of the remote cluster, and these answer.
+    title: Every upstream of a remote zone is a current DNS address of that cluster and responds.
     severity: blocker
+    method:
+      observation: >-
+        Compares the upstreams of each remote zone with the NodePorts and load balancers of the remote DNS Services and,
+        with `cni.services_routed`, their ClusterIPs. A probe pod queries each upstream directly over UDP, or TCP with
+        `force_tcp`.
+      met: Every upstream is one of those addresses and returns NOERROR or NXDOMAIN.
+      violated: An upstream is another address, is not an IPv4 address, does not respond or returns another code.
+      inconclusive: >-
+        A configuration could not be read, the remote DNS addresses are unknown, an upstream was not queried, or no
+        remote zone is forwarded.
+    remedy: >-
+      Compare the Corefile with `kubectl -n kube-system get services` and `kubectl get nodes -o wide` in the remote
+      cluster. If the upstreams are current, check the routes and firewall rules for their port.
     layer: dns
     symptom_of: [dns-failure, remote-dns-unreachable]
     causes: [dns-failure, NET-POD-008]
@@ -39,6 +99,17 @@ requirements:
     title: The name of every planned database pod that has an address resolves to it in every cluster.
     severity: blocker
     needs: [database-pods]
+    method:
+      observation: >-
+        One probe pod per region queries its cluster DNS for the A record of every planned database pod, over UDP and
+        TCP. TCP failures are left to NET-DNS-013. A query that returns SERVFAIL or responds late is retried once.
+      met: Every response contains exactly the pod's current IP. Truncated UDP responses produce a remark.
+      violated: A name does not resolve, resolves to another address, or resolves although no such pod has an IP.
+      inconclusive: >-
+        Pods could not be listed, a command in a database pod or a probe failed, or a region was not queried.
+    remedy: >-
+      If the name fails in its own cluster, check the headless Service and the StatefulSet's `serviceName`. Otherwise
+      check the zone's `forward` and `cache` in the querying cluster.
     layer: dns
     symptom_of: [pod-records-missing, remote-dns-unreachable]
     causes: [dns-failure, NET-POD-008]
@@ -47,14 +118,40 @@ requirements:
     title: The short names of all planned database pods resolve inside database pods.
     severity: critical
     needs: [database-pods]
+    method:
+      observation: >-
+        Runs `getent ahostsv4 POD.SERVICE.NAMESPACE` in every database pod for every planned database pod, and reads
+        `/etc/resolv.conf`.
+      met: Every name resolves to its pod's IP. An `ndots` of 2 or less produces a remark.
+      violated: A name is not found, times out after 6 s or resolves to another address.
+      inconclusive: Pods could not be listed, or the lookup could not run, for example because the image lacks `getent`.
+    remedy: >-
+      Check that the pods' `dnsPolicy` and `dnsConfig` keep `svc.cluster.local` in the search list, and that the FQDNs
+      resolve (NET-DNS-006).
     layer: dns
     symptom_of: [pod-records-missing, remote-dns-unreachable]
     causes: [dns-failure, NET-POD-008]
 
   NET-DNS-008:
-    title: The headless service of a remote region lists all its database pods, and the public one resolves.
+    title: The headless Service of a remote region lists all its database pods, and the public Service resolves.
     severity: critical
     needs: [database-pods]
+    method:
+      observation: >-
+        One probe pod per region queries its cluster DNS for the A and `_grpc._tcp` SRV records of every region's
+        headless Service, and the A record of its public Service, over UDP and TCP. No connection is made to the
+        addresses.
+      met: >-
+        The headless Service resolves to exactly the IPs of the `database.replicas` pods. Its SRV records name exactly
+        those pods, with a port of the Service. The public Service resolves to its ClusterIP or, if headless, to the pod
+        IPs.
+      violated: A record is missing, stale or unexpected, or the public Service does not exist.
+      inconclusive: >-
+        Pods or Services could not be listed, a command in a database pod or a probe failed, or a region was not
+        queried.
+    remedy: >-
+      Check `database.service`, `public_service` and `replicas` in the environment file. If the file is correct, check
+      the Services' selectors, the port named `grpc` and the forwarding of the zone.
     layer: dns
     symptom_of: [pod-records-missing, remote-dns-unreachable]
     causes: [dns-failure, NET-POD-008]
@@ -63,20 +160,54 @@ requirements:
     title: The names of database pods resolve before the pods are Ready.
     severity: critical
     needs: [database-pods]
+    method:
+      observation: >-
+        Reads the database's headless Service in every region, and the UDP responses for pods that have an IP but are
+        not Ready.
+      met: >-
+        The Service has `clusterIP: None` and `publishNotReadyAddresses: true`, and no such pod's name returns NXDOMAIN.
+      violated: The Service is missing or lacks either setting, or such a name returns NXDOMAIN.
+      inconclusive: A cluster's Services could not be listed.
+    remedy: >-
+      Check `database.service` in the environment file. If the file is correct, make the Service headless and set
+      `publishNotReadyAddresses: true`. Database pods must resolve their peers to become Ready.
     layer: dns
     symptom_of: [pod-records-missing]
     causes: [dns-failure, NET-POD-008]
 
   NET-DNS-010:
-    title: A remote name that does not exist is answered with NXDOMAIN within the DNS latency budget.
+    title: A nonexistent remote name returns NXDOMAIN within the DNS latency budget.
     severity: normal
+    method:
+      observation: >-
+        One probe pod per region queries its cluster DNS over UDP for a random name in each remote zone. A query that
+        returns SERVFAIL or responds late is retried once.
+      met: Every query returns NXDOMAIN within `budgets.dns_answer`.
+      violated: A query times out, returns another code or exceeds the budget.
+      inconclusive: A probe failed, or a zone was not queried.
+    remedy: >-
+      Remove unreachable upstreams from the zone's `forward`, and check for wildcard records or an unrestricted
+      `fallthrough` in the remote cluster.
     layer: dns
     symptom_of: [dns-failure, remote-dns-unreachable]
 
   NET-DNS-011:
-    title: Cached answers expire, and a recreated pod resolves in the other clusters, within the DNS change budget.
+    title: Cached records expire, and a recreated pod resolves in the other clusters, within the DNS change budget.
     severity: critical
     needs: [database-pods, disruption]
+    method:
+      observation: >-
+        Computes the longest cache lifetime of each remote zone's records from the `ttl` and `cache` settings of both
+        clusters, including `serve_stale`. Deletes the last database pod of the first region and polls its name from the
+        other regions.
+      met: >-
+        The cache lifetime, and the time until every observer resolves the new IP, are within `budgets.dns_change`. A
+        pod that keeps its IP produces a remark.
+      violated: Either time exceeds the budget.
+      inconclusive: A configuration could not be read, the name did not resolve before the deletion, or polling failed.
+    remedy: >-
+      Lower `cache` in the forwarding server blocks, for example to `cache 10`, and `ttl` in the kubernetes plugin.
+      Remove `serve_stale` or use its `verify` mode.
     layer: dns
     symptom_of: [slow-convergence, dns-failure]
     causes: [DB-SURV-004, DB-SURV-006, DB-SURV-007]
@@ -84,6 +215,18 @@ requirements:
   NET-DNS-012:
     title: Local names resolve in every cluster, and so does the external name if one is declared.
     severity: critical
+    method:
+      observation: >-
+        One probe pod per region queries its cluster DNS over UDP for `kubernetes.default.svc.cluster.local` and for
+        `dns.external_name`.
+      met: >-
+        The local name resolves into `regions[].service_cidr`, and the external name has an A record. An unset
+        `dns.external_name` produces a remark.
+      violated: A name does not resolve, or the local name resolves outside the service CIDR.
+      inconclusive: A probe failed, or a region sent no query.
+    remedy: >-
+      Check `dns.external_name`, `regions[].dns_address` and `service_cidr` in the environment file. If the file is
+      correct, check `kubernetes` and `forward` in the root server block, and egress from the DNS pods.
     layer: dns
     symptom_of: [dns-failure]
     causes: [dns-failure, NET-POD-008]
@@ -92,6 +235,14 @@ requirements:
     title: Remote zones can be queried over TCP.
     severity: minor
     level: should
+    method:
+      observation: >-
+        One probe pod per region queries its cluster DNS over TCP for names in each remote zone, and queries each
+        upstream directly. Clients need TCP after a truncated response (RFC 7766).
+      met: Every query returns NOERROR or NXDOMAIN.
+      violated: A query gets no response or another code.
+      inconclusive: A region made no conclusive TCP query for a remote zone.
+    remedy: Add a TCP port to the Service that exposes DNS to other clusters, and allow it in the firewall rules.
     layer: dns
     affects_service: false
     symptom_of: [dns-failure, remote-dns-unreachable]
@@ -100,6 +251,20 @@ requirements:
     title: DNS servers and upstreams are spread over several nodes, and resolution survives the loss of one server.
     severity: critical
     needs: [disruption]
+    method:
+      observation: >-
+        Reads the upstreams of each remote zone and the nodes of the Ready DNS pods. Deletes one DNS pod of the last
+        region and queries its zone from the other regions for 1.5 s, retrying failures for up to 5 s.
+      met: >-
+        Every zone is forwarded to a load balancer, a routed ClusterIP or at least two nodes. Every cluster has Ready
+        DNS pods on at least two nodes, and resolution continues after the deletion.
+      violated: Upstreams or Ready DNS pods span fewer than two nodes, or resolution is interrupted.
+      inconclusive: >-
+        A configuration, the DNS pods or their addresses could not be read, the zone did not resolve before the
+        deletion, or polling failed.
+    remedy: >-
+      List at least two nodes or a load balancer in `forward`. Run at least two CoreDNS replicas on different nodes; k3s
+      deploys one by default.
     layer: dns
     affects_service: false
 
@@ -107,6 +272,16 @@ requirements:
     title: While a remote cluster's DNS is down, local names still resolve within the DNS latency budget.
     severity: critical
     needs: [disruption]
+    method:
+      observation: >-
+        Scales the last region's CoreDNS Deployment to zero, polls `kubernetes.default.svc.cluster.local` and
+        `dns.external_name` from the other regions for 1.5 s, then restores the replicas.
+      met: The names keep resolving within `budgets.dns_answer`.
+      violated: Resolution fails or exceeds the budget during the outage.
+      inconclusive: The names did not resolve before the outage, or polling failed.
+    remedy: >-
+      Forward only a region's own zone to its cluster. Remove remote clusters from the upstreams of the root server
+      block.
     layer: dns
     affects_service: false
     symptom_of: [dns-failure]
@@ -115,28 +290,70 @@ requirements:
     title: Forwarding survives a restart of the DNS servers, and neither k3s nor the add-on manager reverts it.
     severity: normal
     needs: [disruption]
+    method:
+      observation: >-
+        Checks whether the ConfigMap with each remote zone's `forward` belongs to k3s, which resets it when a server
+        starts, or to the add-on manager, which resets it periodically. Deletes all DNS pods of the first region and
+        polls the remote zones from there.
+      met: >-
+        Neither controller owns the ConfigMap. The new pods are Ready, and remote zones return NOERROR or NXDOMAIN,
+        within `budgets.dns_change`.
+      violated: A controller overwrites the ConfigMap, or recovery exceeds the budget.
+      inconclusive: A configuration could not be read, the zones did not resolve before the restart, or polling failed.
+    remedy: >-
+      On k3s and AKS, move the server blocks to ConfigMap `kube-system/coredns-custom`, under a key that ends in
+      `.server`. If restarted pods fail, correct the stored Corefile (NET-DNS-004).
     layer: dns
     affects_service: false
 
   NET-DNS-017:
-    title: Cluster DNS does not answer the internet at the nodes' public addresses.
+    title: Cluster DNS does not respond to queries from the internet at the nodes' public addresses.
     severity: normal
     level: should
     needs: [outside]
+    method:
+      observation: >-
+        Queries every node's public address from an internet vantage point over UDP and TCP, on port 53 and on the
+        NodePorts and load balancer ports of the DNS Services. Load balancer addresses are not queried.
+      met: >-
+        No query gets a DNS response. Each is refused, or a control probe from the administrator's address shows that
+        the node is reachable.
+      violated: A query gets a DNS response with any code.
+      inconclusive: A probe failed, no public address is known, or an unresponsive address has no positive control.
+    remedy: >-
+      Check `regions[].node_cidr` in the environment file. If the file is correct, restrict the security group rules for
+      the DNS ports to the node subnets.
     layer: dns
     affects_service: false
 
   NET-DNS-018:
     title: Names in the kube-system namespace of a remote cluster do not resolve.
     severity: normal
+    method:
+      observation: >-
+        One probe pod per region queries its cluster DNS over UDP for the record of one kube-dns endpoint of each remote
+        cluster.
+      met: Every query returns NXDOMAIN, or NOERROR without an address.
+      violated: A name resolves.
+      inconclusive: A query gets no response or another code, or a remote cluster was not queried.
+    remedy: >-
+      Forward only the zones of the database namespaces, not `kube-system` or a parent zone such as `svc.cluster.local`.
     layer: dns
     affects_service: false
     symptom_of: [remote-dns-unreachable]
 
   NET-DNS-019:
-    title: Every database pod knows itself by its full planned name.
+    title: Every database pod has its planned FQDN.
     severity: normal
     needs: [database-pods]
+    method:
+      observation: Runs `hostname -f` in every database pod. Pods usually advertise this name to their peers.
+      met: The output is `POD.SERVICE.NAMESPACE.svc.cluster.local`.
+      violated: The output is another name.
+      inconclusive: There are no database pods, or the command could not run or printed nothing.
+    remedy: >-
+      Check `database.service` in the environment file. If the file is correct, set the StatefulSet's `serviceName` to
+      the headless Service.
     layer: dns
     symptom_of: [pod-records-missing]
     causes: [dns-failure, NET-POD-008]

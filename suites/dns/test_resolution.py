@@ -1,4 +1,4 @@
-"""DNS: what names lead to, asked in every cluster."""
+"""DNS: resolution of local, remote and external names from every cluster."""
 
 import pytest
 
@@ -18,7 +18,7 @@ from analysis.dns.resolution import (
 
 @pytest.mark.needs("database-pods")
 @pytest.mark.requirement("NET-DNS-006")
-def test_names_of_database_pods_lead_to_them(plan, facts, require):
+def test_database_pod_names_resolve(plan, facts, require):
     require(judge_members(plan, facts.dns))
 
 
@@ -36,12 +36,12 @@ def test_headless_services_list_all_members(plan, facts, require):
 
 @pytest.mark.needs("database-pods")
 @pytest.mark.requirement("NET-DNS-009")
-def test_names_are_there_before_pods_are_ready(plan, facts, require):
+def test_not_ready_pods_are_published(plan, facts, require):
     require(judge_before_ready(plan, facts.dns))
 
 
 @pytest.mark.requirement("NET-DNS-010")
-def test_absent_names_are_denied_at_once(plan, facts, require):
+def test_nonexistent_names_return_nxdomain(plan, facts, require):
     require(judge_absent(plan, facts.dns))
 
 
@@ -51,22 +51,22 @@ def test_local_and_external_names_resolve(plan, facts, require):
 
 
 @pytest.mark.requirement("NET-DNS-013")
-def test_remote_zones_answer_over_tcp(plan, facts, require):
+def test_remote_zones_resolve_over_tcp(plan, facts, require):
     require(judge_tcp(plan, facts.dns))
 
 
 @pytest.mark.needs("outside")
 @pytest.mark.requirement("NET-DNS-017")
-def test_the_internet_gets_no_answer(facts, require):
+def test_dns_is_not_exposed_to_internet(facts, require):
     require(judge_closed(facts.dns, facts.underlay))
 
 
 @pytest.mark.requirement("NET-DNS-018")
-def test_private_names_of_other_clusters_stay_private(plan, facts, require):
+def test_remote_kube_system_names_do_not_resolve(plan, facts, require):
     require(judge_private(plan, facts.dns))
 
 
 @pytest.mark.needs("database-pods")
 @pytest.mark.requirement("NET-DNS-019")
-def test_database_pods_know_their_full_names(plan, facts, require):
+def test_database_pods_have_planned_fqdn(plan, facts, require):
     require(judge_full_names(plan, facts.dns))

@@ -5,8 +5,18 @@ depends_on: [NET-UNDR-006, NET-POD-001]
 
 requirements:
   NET-POD-001:
-    title: Probe pods of different clusters answer each other's ICMP echo requests, in both directions.
+    title: Probe pods of different clusters reach each other over ICMP, in both directions.
     severity: blocker
+    method:
+      observation: >-
+        Every probe pod sends up to three ICMP echo requests to every probe pod of the other clusters, with a timeout of
+        3 s. Above `probes.full_mesh_limit` pod pairs, a sample that covers every ordered pair of nodes is probed.
+      met: Every probe succeeds.
+      violated: A probe is dropped, refused or prohibited although both agents reach their own listeners.
+      inconclusive: A probe pod is missing, an agent or its positive control failed, or a pair was not probed.
+    remedy: >-
+      If other protocols work, allow ICMP between the pod CIDRs in network policies and firewalls. Otherwise check the
+      routes to the remote pod CIDRs, and that security groups allow the encapsulation protocol.
     layer: policy
     per_path: true
     symptom_of: [pod-traffic-loss]
@@ -16,6 +26,16 @@ requirements:
   NET-POD-002:
     title: Probe pods of different clusters reach each other over TCP, in both directions.
     severity: blocker
+    method:
+      observation: >-
+        Every probe pod opens a TCP connection to every probe pod of the other clusters, with a timeout of 3 s. Above
+        `probes.full_mesh_limit` pod pairs, a sample that covers every ordered pair of nodes is probed.
+      met: Every probe succeeds.
+      violated: A probe is dropped, refused or prohibited although both agents reach their own listeners.
+      inconclusive: A probe pod is missing, an agent or its positive control failed, or a pair was not probed.
+    remedy: >-
+      If other protocols work, allow TCP between the pod CIDRs in network policies and firewalls. Otherwise check the
+      routes to the remote pod CIDRs, and that security groups allow the encapsulation protocol.
     layer: policy
     per_path: true
     symptom_of: [pod-traffic-loss]
@@ -25,6 +45,16 @@ requirements:
   NET-POD-003:
     title: Probe pods of different clusters reach each other over UDP, in both directions.
     severity: blocker
+    method:
+      observation: >-
+        Every probe pod sends up to three UDP datagrams to every probe pod of the other clusters, with a timeout of 3 s.
+        Above `probes.full_mesh_limit` pod pairs, a sample that covers every ordered pair of nodes is probed.
+      met: Every probe succeeds.
+      violated: A probe is dropped, refused or prohibited although both agents reach their own listeners.
+      inconclusive: A probe pod is missing, an agent or its positive control failed, or a pair was not probed.
+    remedy: >-
+      If other protocols work, allow UDP between the pod CIDRs in network policies and firewalls. Otherwise check the
+      routes to the remote pod CIDRs, and that security groups allow the encapsulation protocol.
     layer: policy
     per_path: true
     symptom_of: [pod-traffic-loss]
@@ -32,8 +62,17 @@ requirements:
     explains: [cross-region-flows-denied, NET-POL-001, NET-POL-015, NET-POL-017]
 
   NET-POD-004:
-    title: A pod in another cluster sees the sender's own pod address.
+    title: Pod traffic between clusters keeps the pod IP as its source address (no SNAT).
     severity: critical
+    method:
+      observation: >-
+        The listeners report the source address of every cross-cluster TCP and UDP probe (NET-POD-002, NET-POD-003).
+      met: Every reported address is the IP of the source pod.
+      violated: A listener reports a node IP or any other address.
+      inconclusive: A probe pod is missing, an agent failed, or a probe yielded no source address.
+    remedy: >-
+      Exclude the remote pod CIDRs from masquerading. With Calico, add a disabled IPPool for each. Otherwise check
+      Cilium's `ipv4-native-routing-cidr` or the ip-masq-agent's `nonMasqueradeCIDRs`.
     layer: policy
     per_path: true
     symptom_of: [wrong-path]
@@ -42,8 +81,17 @@ requirements:
     explains: [declared-flows-denied, undeclared-ingress-allowed]
 
   NET-POD-005:
-    title: Probe pods on any two nodes of different clusters reach each other by at least one protocol.
+    title: Probe pods on any two nodes of different clusters reach each other over at least one protocol.
     severity: blocker
+    method:
+      observation: Groups the cross-cluster ICMP, TCP and UDP probes by ordered node pair, control plane nodes included.
+      met: At least one probe succeeds for every pair. A sampled matrix produces a remark.
+      violated: No probe of a pair succeeds, and at least one failed between healthy agents.
+      inconclusive: >-
+        Nodes could not be listed, a node has no probe pod, an agent failed, or a pair has no conclusive probe.
+    remedy: >-
+      If the nodes cannot reach each other either, check VPC peering, route tables and security groups. Otherwise check
+      the CNI agent, routes and tunnel device on the reported nodes.
     layer: policy
     per_path: true
     symptom_of: [pod-traffic-loss]
@@ -52,6 +100,19 @@ requirements:
   NET-POD-006:
     title: Probe pods on different nodes of one cluster reach each other.
     severity: blocker
+    method:
+      observation: >-
+        Every probe pod probes those on the other nodes of its cluster over ICMP, TCP and UDP. Above
+        `probes.full_mesh_limit` pod pairs, a sample that covers every ordered pair of nodes is probed. Not applicable
+        if every cluster has one node.
+      met: Every probe succeeds.
+      violated: A probe is dropped, refused or prohibited although both agents reach their own listeners.
+      inconclusive: >-
+        An agent or its positive control failed, a cluster with several nodes has no probes, or a sample omits a node
+        pair.
+    remedy: >-
+      Check the CNI agent and routes on the reported nodes, the security group rules within the cluster, and network
+      policies that select the probe pods.
     layer: policy
     per_path: true
     symptom_of: [pod-traffic-loss]
@@ -61,23 +122,60 @@ requirements:
   NET-POD-007:
     title: Pod traffic between clusters takes no more hops than the tunnel or, if routed natively, the underlay.
     severity: normal
+    method:
+      observation: >-
+        Reads the TTL of the ICMP echo replies between pods. With native routing, also uses the traceroutes between
+        nodes.
+      met: >-
+        With encapsulation, every cross-cluster reply has the most common intra-cluster TTL, or 62 if there is none.
+        With native routing, replies take at most two hops more than the longest path between the regions' nodes.
+      violated: The TTL differs from the baseline or, with native routing, is below it.
+      inconclusive: An agent failed, or echo replies or traceroutes are missing.
+    remedy: >-
+      Route each remote pod CIDR directly to the node that owns it. Remove static or VPC routes through a gateway, and
+      check that route reflectors preserve the next hop.
     layer: fib  # an extra hop comes from a route
     per_path: true
     symptom_of: [wrong-path]
     causes: [wrong-path]
 
   NET-POD-008:
-    title: Remote kube-dns ClusterIPs answer if services are routed; otherwise the local one is answered locally.
+    title: Remote kube-dns ClusterIPs respond if services are routed; otherwise the local one is served locally.
     severity: critical
+    method:
+      observation: >-
+        One probe pod per region queries every `regions[].dns_address` over UDP and TCP, for a name that identifies the
+        responding cluster.
+      met: >-
+        With `cni.services_routed`, every query gets a response. Without it, addresses in the local service CIDR respond
+        from the local cluster, and a reachable remote ClusterIP produces a remark.
+      violated: Such a query gets no response, or another cluster responds at an unrouted local ClusterIP.
+      inconclusive: >-
+        A probe failed, a region sent no query or, without routed services, the responding cluster is unknown.
+    remedy: >-
+      Check `cni.services_routed` and `regions[].dns_address` in the environment file. If the file is correct, check the
+      routes to the service CIDRs, kube-proxy or its replacement, and the endpoints of kube-dns.
     layer: service
     symptom_of: [pod-traffic-loss]
     # The DNS of a remote cluster is one of its Services.
     explains: [remote-dns-unreachable]
 
   NET-POD-009:
-    title: Pods reach the egress target with SNAT, under their node's address or one outside the regions.
+    title: Pods reach the egress target with SNAT to their node's IP or to an address outside the regions.
     severity: critical
     needs: [egress-target]
+    method:
+      observation: >-
+        One probe pod per node connects to `egress.address` on TCP port `egress.port`. The target returns the source
+        address that it observes.
+      met: >-
+        Every connection succeeds. Its source is the IP of the pod's node or lies outside the planned VPC, node and pod
+        CIDRs, as with a NAT gateway.
+      violated: A connection fails, or its source is in a pod CIDR or is another address in a VPC or node CIDR.
+      inconclusive: Nodes could not be listed, a probe is missing or inconclusive, or the target returned no address.
+    remedy: >-
+      Check `egress` in the environment file. If the file is correct, enable masquerading (`natOutgoing` in Calico,
+      `enable-ipv4-masquerade` in Cilium), and check the default route and egress rules.
     layer: policy
     symptom_of: [underlay-outage]
     # Without SNAT, pod addresses appear on the underlay and upstream resolvers cannot reply.
@@ -86,13 +184,35 @@ requirements:
   NET-POD-010:
     title: A new pod is reachable from every other cluster within the pod_ready budget.
     severity: critical
+    method:
+      observation: >-
+        Starts a probe pod in each region and polls it from the other regions. An existing pod on the same node is the
+        positive control.
+      met: Every observer reaches the new pod within `budgets.pod_ready` after it is running.
+      violated: An observer reaches it later or not at all.
+      inconclusive: The control pod is unreachable, or polling failed.
+    remedy: >-
+      Check the CNI agent on the pod's node, and the propagation of new routes (BGP) or endpoints (Cluster Mesh) to the
+      other clusters.
     layer: fib  # existing pods are reachable, so the new one was not programmed
     symptom_of: [slow-convergence, pod-traffic-loss]
     causes: [slow-convergence]
 
   NET-POD-011:
-    title: A deleted pod's address stops answering and, if reassigned during the check, leads to the new pod.
+    title: A deleted pod's IP stops responding and, if reassigned during the check, reaches the new pod.
     severity: critical
+    method:
+      observation: >-
+        Starts and deletes a probe pod in the first region, then starts up to three pods that request its IP. Polls the
+        IP from the other regions. An existing pod on the same node is the positive control.
+      met: >-
+        The first pod becomes reachable, stops responding after deletion, and its successor becomes reachable, each
+        within `budgets.pod_ready`. If the IP is not reused, the last step is skipped with a remark.
+      violated: A step exceeds the budget.
+      inconclusive: The control pod is unreachable, or polling failed.
+    remedy: >-
+      Check the node for a stale interface, route or CNI endpoint with that IP, and the CNI logs for a failed pod
+      teardown.
     layer: fib
     symptom_of: [slow-convergence, pod-traffic-loss]
     causes: [slow-convergence]
@@ -101,16 +221,33 @@ requirements:
     title: Median pod latency between regions exceeds node latency by at most the rtt_overhead budget.
     severity: normal
     needs: [node-probes]
+    method:
+      observation: >-
+        For each ordered region pair, measures 20 round trips between two probe pods and 20 between their nodes, using
+        ICMP echo or else TCP handshakes.
+      met: The median pod RTT exceeds the median node RTT by at most `budgets.rtt_overhead`.
+      violated: The overhead of a pair exceeds the budget.
+      inconclusive: The pod or node RTT of a pair could not be measured.
+    remedy: Check for extra hops (NET-POD-007), queuing on the tunnel device and CPU saturation on the nodes.
     layer: encapsulation  # measured relative to the underlay
     per_path: true
     symptom_of: [slow-pod-traffic]
     causes: [NET-MTU-003, NET-MTU-010]
 
   NET-POD-013:
-    title: Pods of two regions get at least the planned share of the throughput between their nodes.
+    title: Pod throughput between regions is at least the planned fraction of node throughput.
     severity: minor
     level: should
     needs: [node-probes]
+    method:
+      observation: >-
+        For each ordered region pair, runs up to 10 TCP transfers of at most 4 MiB or 1 s between two probe pods, and
+        likewise between their nodes. The fastest transfer counts.
+      met: Pod throughput divided by node throughput is at least `budgets.throughput_ratio`.
+      violated: The ratio of a pair is lower.
+      inconclusive: The pod or node throughput of a pair could not be measured.
+    remedy: >-
+      Check the pod MTU for fragmentation, the NIC's tunnel offloads, and bandwidth limits on pods or the tunnel device.
     layer: encapsulation  # measured relative to the underlay
     per_path: true
     symptom_of: [slow-pod-traffic]
@@ -119,4 +256,10 @@ requirements:
   NET-POD-014:
     title: No expired or finished test pod of an earlier run is left behind.
     severity: minor
+    method:
+      observation: Lists the pods of every cluster. Terminating pods and the live pods of concurrent runs are ignored.
+      met: No meshproof pod of another run has expired or finished, and no manual test pod (`network-test*`) exists.
+      violated: Such a pod exists.
+      inconclusive: A cluster's nodes, pods or Services could not be listed.
+    remedy: Delete the reported pods. The next run also removes expired meshproof pods.
     layer: hygiene

@@ -1,4 +1,4 @@
-"""Pod-to-pod reachability: every pod reaches every other."""
+"""Pod-to-pod reachability: connectivity by protocol, source addresses and hop counts."""
 
 import pytest
 
@@ -14,22 +14,22 @@ from analysis.routing.native import judge_hop_count
 
 
 @pytest.mark.requirement("NET-POD-001")
-def test_pods_answer_pings_across_clusters(plan, facts, require):
+def test_icmp_across_clusters(plan, facts, require):
     require(judge_between_clusters(plan, facts.reachability, ProbeProtocol.ICMP))
 
 
 @pytest.mark.requirement("NET-POD-002")
-def test_pods_connect_across_clusters(plan, facts, require):
+def test_tcp_across_clusters(plan, facts, require):
     require(judge_between_clusters(plan, facts.reachability, ProbeProtocol.TCP))
 
 
 @pytest.mark.requirement("NET-POD-003")
-def test_datagrams_cross_clusters(plan, facts, require):
+def test_udp_across_clusters(plan, facts, require):
     require(judge_between_clusters(plan, facts.reachability, ProbeProtocol.UDP))
 
 
 @pytest.mark.requirement("NET-POD-004")
-def test_source_addresses_survive(facts, require):
+def test_no_snat_across_clusters(facts, require):
     require(judge_source_preserved(facts.inventory, facts.reachability))
 
 
@@ -44,11 +44,11 @@ def test_pods_reach_each_other_inside_clusters(plan, facts, require):
 
 
 @pytest.mark.requirement("NET-POD-007")
-def test_no_gateway_is_on_the_way(plan, facts, require):
+def test_tunnel_has_no_extra_hops(plan, facts, require):
     require(judge_straight_way(plan, facts.reachability))
 
 
 @pytest.mark.needs("native-routing", "node-probes")
 @pytest.mark.requirement("NET-POD-007")
-def test_pod_traffic_takes_the_path_of_node_traffic(facts, require):
+def test_native_routing_has_no_extra_hops(facts, require):
     require(judge_hop_count(facts.reachability, facts.underlay))

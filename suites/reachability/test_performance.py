@@ -1,4 +1,4 @@
-"""Pod-to-pod reachability: pods are about as fast as their nodes."""
+"""Pod-to-pod reachability: latency and throughput relative to the node-to-node baseline."""
 
 import pytest
 
@@ -6,10 +6,10 @@ from analysis.reachability.performance import judge_round_trips, judge_throughpu
 
 
 @pytest.mark.requirement("NET-POD-012")
-def test_round_trips_cost_little_more(plan, facts, require):
+def test_latency_overhead_within_budget(plan, facts, require):
     require(judge_round_trips(plan, facts.performance))
 
 
 @pytest.mark.requirement("NET-POD-013")
-def test_throughput_keeps_its_share(plan, facts, require):
+def test_throughput_ratio_within_budget(plan, facts, require):
     require(judge_throughput(plan, facts.performance))

@@ -1,4 +1,4 @@
-"""Pod-to-pod reachability: remote services, the internet, and what was left behind."""
+"""Pod-to-pod reachability: ClusterIP Services, egress and leftover test pods."""
 
 import pytest
 
@@ -8,7 +8,7 @@ from analysis.reachability.services import judge_remote_services
 
 
 @pytest.mark.requirement("NET-POD-008")
-def test_remote_services_answer(plan, facts, require):
+def test_cluster_ips_respond(plan, facts, require):
     require(judge_remote_services(plan, facts.paths))
 
 

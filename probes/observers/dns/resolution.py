@@ -1,7 +1,6 @@
-"""Cluster DNS: what it is told, who serves it, and what it answers to whom.
+"""Read each cluster's CoreDNS configuration and query DNS from probe pods, database pods and the internet.
 
-One pod of each region asks all questions in one run of the agent. Database pods are asked how they see themselves and
-the join list by programs that every image with a C library has, because a real database image holds no Python.
+Lookups in database pods use `hostname` and `getent`, because database images contain no Python for the agent.
 """
 
 from __future__ import annotations
@@ -20,8 +19,7 @@ from analysis.core.cidr import read_address
 from analysis.core.fleet import Capability, Stand
 from analysis.core.plan import Plan
 from analysis.dns.config import SERVICE_DOMAIN, namespace_of, zone_of
-from analysis.dns.coredns import reloaded_every, zone_forwards
-from analysis.dns.coredns import within as lies_within
+from analysis.dns.coredns import reloaded_every, within, zone_forwards
 from analysis.facts import (
     DatabaseMember,
     DatabaseService,
@@ -43,6 +41,7 @@ from analysis.parsers.corefile import parse
 from analysis.parsers.images import image_tag
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ApiError, ProbeError
+from probes.observers.dns.service import DNS_PORT
 from probes.observers.formation.members import is_member
 from probes.observers.inventory import read_node
 from probes.observers.load_balancers import balancer_addresses
@@ -56,7 +55,7 @@ from probes.runtime.vantage_point import outposts, run_agent_at
 
 TIMEOUT_S = 3.0
 TRIES = 2
-"""A resolver asks again too; the time is counted from the first question."""
+"""Retransmit as a stub resolver does. Latency is measured from the first attempt."""
 
 SERVER_FAILURE = "SERVFAIL"
 
@@ -64,23 +63,22 @@ OUTSIDE_TIMEOUT_S = 1.5
 WITHIN = timedelta(seconds=15)
 MEMBER_WITHIN = timedelta(seconds=12)
 LOG_LINES = 2000
-"""Servers that log questions soon leave behind what they once said about their configuration."""
+"""With query logging, configuration errors soon scroll out of a shorter tail."""
 
-DNS_PORT = 53
 DNS_LABEL = ("k8s-app", "kube-dns")
 LOCAL_NAME = f"kubernetes.default.{SERVICE_DOMAIN}"
 OWNER = "objectset.rio.cattle.io/owner-gvk"
-"""Annotation in which k3s notes that an object belongs to one of the components that it brings along."""
+"""Annotation with which k3s marks the objects of its packaged components."""
 
 RECONCILED = ("addonmanager.kubernetes.io/mode", "Reconcile")
 """Label of objects that the add-on manager (AKS, GKE) periodically resets to its own manifest."""
 
 K3S = "k3s"
 COMPLAINTS = ("[ERROR] Restart failed", "[ERROR] plugin/reload", "[FATAL]", "plugin/loop", "Corefile")
-"""What log lines hold in which CoreDNS refuses a configuration or sees itself in a loop."""
+"""Substrings of CoreDNS log lines that report a rejected configuration or a forwarding loop."""
 
 UNREADABLE = "Corefile parse failed"
-"""This it says again each time it looks, and nothing more once the former text is back."""
+"""Logged at every reload check. Nothing is logged when the previous Corefile is restored."""
 
 MEMBER_SCRIPT = """
 command -v timeout > /dev/null || timeout() { shift; "$@"; }
@@ -91,22 +89,22 @@ look_up() {
     status=$?
     case $status in
         0 | 2 | 124 | 143) echo "= $1 $found" ;;
-        127) echo "! the image has no program getent" ;;
+        127) echo "! getent is not installed in the image" ;;
         *) echo "! getent ahostsv4 failed with exit code $status" ;;
     esac
 }
 for name do look_up "$name" & done
 wait
 """
-"""The full name, the resolver's settings, and a line for each name; what is late counts as not there.
+"""Prints the FQDN, resolv.conf and, for each argument, "= NAME [ADDRESS]" or "! ERROR".
 
-Only "not found" (2) and a timeout (124, or 143 with BusyBox) say that a name does not resolve.
+Only "not found" (2) and a timeout (124, or 143 with BusyBox) mean that a name does not resolve.
 """
 
 
 @dataclass(frozen=True)
 class Question:
-    """A question for a DNS server; the fields are those of the answer."""
+    """A DNS query. The fields are described in `DnsResponse`."""
 
     server: IPv4Address
     port: int
@@ -120,13 +118,13 @@ class Question:
 
     @property
     def spec(self) -> list[Any]:
-        """As the agent takes it."""
+        """The query in the agent's format."""
         return [str(self.server), self.port, self.name, self.kind, self.protocol.value]
 
 
 @dataclass(frozen=True)
 class Listed:
-    """What one cluster's API lists about its DNS and its database."""
+    """The DNS and database objects read from one cluster's API."""
 
     configuration: DnsConfiguration
     servers: tuple[DnsServer, ...]
@@ -138,58 +136,53 @@ class Listed:
 
 
 def observe_dns(mesh: Mesh, probe_set: ProbeSet) -> Dns:
-    """Read what the clusters list, then ask from everywhere at once."""
+    """Gather the DNS facts of all regions. Probe and API errors become gaps."""
     plan = mesh.fleet.plan
     gaps: list[Gap] = []
-    listed: dict[str, Listed] = {}
-    for region, read in mesh.each_region(lambda cluster: list_dns(cluster, plan)):
-        if isinstance(read, ProbeError):
-            gaps.append(Gap(region, "DNS configuration, servers and database pods", str(read)))
+    by_region: dict[str, Listed] = {}
+    for region, objects in mesh.each_region(lambda cluster: list_dns(cluster, plan)):
+        if isinstance(objects, ProbeError):
+            gaps.append(Gap(region, "DNS configuration, servers and database pods", str(objects)))
         else:
-            listed[region] = read
-            gaps += read.gaps
-    members = [member for read in listed.values() for member in read.members]
+            by_region[region] = objects
+            gaps += objects.gaps
+    members = [member for objects in by_region.values() for member in objects.members]
     with ThreadPoolExecutor(max_workers=3, thread_name_prefix="dns") as pool:
-        namespaces = pool.submit(_see_namespaces, mesh, listed)
-        outside = pool.submit(_ask_from_outside, mesh, listed)
-        inside = pool.submit(_ask_members, mesh, members)
-        answers, answer_gaps = _ask(mesh, probe_set, listed)
-        (there, namespace_gaps), (knocked, outside_gaps), (asked, member_gaps) = (
-            namespaces.result(),
-            outside.result(),
-            inside.result(),
-        )
+        namespace_task = pool.submit(_see_namespaces, mesh, by_region)
+        outside_task = pool.submit(_ask_from_outside, mesh, by_region)
+        member_task = pool.submit(_ask_members, mesh, members)
+        responses, query_gaps = _ask(mesh, probe_set, by_region)
+        namespaces, namespace_gaps = namespace_task.result()
+        outside, outside_gaps = outside_task.result()
+        resolved, member_gaps = member_task.result()
     return Dns(
-        configurations=tuple(read.configuration for read in listed.values()),
-        servers=tuple(server for read in listed.values() for server in read.servers),
-        responses=answers,
-        members=asked,
-        services=tuple(service for read in listed.values() for service in read.services),
-        frontends=tuple(frontend for read in listed.values() for frontend in read.frontends),
-        namespaces=there,
-        outside=knocked,
-        gaps=(*gaps, *answer_gaps, *namespace_gaps, *outside_gaps, *member_gaps),
+        configurations=tuple(objects.configuration for objects in by_region.values()),
+        servers=tuple(server for objects in by_region.values() for server in objects.servers),
+        responses=responses,
+        members=resolved,
+        services=tuple(service for objects in by_region.values() for service in objects.services),
+        frontends=tuple(frontend for objects in by_region.values() for frontend in objects.frontends),
+        namespaces=namespaces,
+        outside=outside,
+        gaps=(*gaps, *query_gaps, *namespace_gaps, *outside_gaps, *member_gaps),
     )
 
 
 def observe_forwards(mesh: Mesh) -> tuple[tuple[DnsForward, ...], tuple[Gap, ...]]:
-    """Where every region's DNS sends on what it cannot answer itself."""
+    """Return the forwarded zones of every region, and a gap for each unreadable Corefile."""
     forwards: list[DnsForward] = []
     gaps: list[Gap] = []
-    for region, read in mesh.each_region(read_configuration):
-        if isinstance(read, ProbeError):
-            gaps.append(Gap(region, "DNS configuration", str(read)))
+    for region, config in mesh.each_region(read_configuration):
+        if isinstance(config, ProbeError):
+            gaps.append(Gap(region, "DNS configuration", str(config)))
         else:
-            found = zone_forwards(parse(read.files))
-            forwards += (DnsForward(region, forward.zone, forward.forward.targets) for forward in found)
+            rules = zone_forwards(parse(config.files))
+            forwards += (DnsForward(region, forward.zone, forward.forward.targets) for forward in rules)
     return tuple(forwards), tuple(gaps)
 
 
-# --- what the API lists -------------------------------------------------------------------------------------------
-
-
 def list_dns(cluster: Cluster, plan: Plan) -> Listed:
-    """Configuration, servers and frontends of a cluster's DNS, Services and pods of the database. Raises ApiError."""
+    """Read a cluster's DNS and database objects. Raises ApiError if a request fails."""
     database = database_of(plan)
     namespace = database.namespace(cluster.region)
     services = cluster.items("/api/v1/services")
@@ -201,9 +194,9 @@ def list_dns(cluster: Cluster, plan: Plan) -> Listed:
         if pod["metadata"]["namespace"] == DNS_NAMESPACE and DNS_LABEL in (pod["metadata"].get("labels") or {}).items()
     ]
     configuration = read_configuration(cluster)
-    looks = reloaded_every(parse(configuration.files))
+    reload_s = reloaded_every(parse(configuration.files))
     balancers = {each["metadata"]["name"]: balancer_addresses(each) for each in services if _serves_dns(each)}
-    logs = [_complaints(cluster, pod["metadata"]["name"], looks) for pod in servers]
+    logs = [_complaints(cluster, pod["metadata"]["name"], reload_s) for pod in servers]
     return Listed(
         configuration=configuration,
         servers=tuple(
@@ -211,7 +204,9 @@ def list_dns(cluster: Cluster, plan: Plan) -> Listed:
             for pod, log in zip(servers, logs, strict=True)
         ),
         frontends=tuple(
-            read_frontends(cluster.region, services, nodes, {name: found for name, (found, _) in balancers.items()})
+            read_frontends(
+                cluster.region, services, nodes, {name: addresses for name, (addresses, _) in balancers.items()}
+            )
         ),
         services=tuple(
             read_service(cluster.region, service)
@@ -230,11 +225,11 @@ def list_dns(cluster: Cluster, plan: Plan) -> Listed:
                 Gap(
                     cluster.region,
                     f"load balancer of Service {name}",
-                    f"its name does not resolve: {why}",
+                    f"hostname does not resolve: {reason}",
                     ("frontends",),
                 )
                 for name, (_, unresolved) in balancers.items()
-                for why in unresolved
+                for reason in unresolved
             ),
             *(
                 Gap(cluster.region, f"log of {pod['metadata']['name']}", str(log), ("servers",))
@@ -246,14 +241,14 @@ def list_dns(cluster: Cluster, plan: Plan) -> Listed:
 
 
 def read_configuration(cluster: Cluster) -> DnsConfiguration:
-    """The files of the configuration: those of `coredns`, the Corefile first, and those of `coredns-custom`.
+    """Read the ConfigMaps `coredns` and, if it exists, `coredns-custom`.
 
     Raises:
-        ApiError: the first of the two could not be read; the second need not be there.
+        ApiError: a ConfigMap could not be read.
     """
     path = f"/api/v1/namespaces/{DNS_NAMESPACE}/configmaps"
     config_map = cluster.get(f"{path}/{COREDNS_CONFIG}")
-    own = config_map.get("data") or {}
+    data = config_map.get("data") or {}
     owner = (config_map["metadata"].get("annotations") or {}).get(OWNER, "")
     try:
         custom = cluster.get(f"{path}/{COREDNS_CUSTOM}")
@@ -262,8 +257,8 @@ def read_configuration(cluster: Cluster) -> DnsConfiguration:
             raise
         custom = {}
     files = [
-        ("coredns/Corefile", own.get("Corefile") or ""),
-        *((f"{COREDNS_CONFIG}/{key}", text) for key, text in sorted(own.items()) if key != "Corefile"),
+        ("coredns/Corefile", data.get("Corefile") or ""),
+        *((f"{COREDNS_CONFIG}/{key}", text) for key, text in sorted(data.items()) if key != "Corefile"),
         *((f"{COREDNS_CUSTOM}/{key}", text) for key, text in sorted((custom.get("data") or {}).items())),
     ]
     reconciler = K3S if owner.startswith(f"{K3S}.") else _reconciler(config_map)
@@ -275,38 +270,32 @@ def _reconciler(config_map: KubeObject) -> str:
     return "the add-on manager" if RECONCILED in labels.items() else ""
 
 
-def _complaints(cluster: Cluster, pod: str, looks: float) -> tuple[str, ...] | ProbeError:
-    """Lines of a server's log in which it refuses its configuration, each once; the newest configuration counts.
-
-    Args:
-        cluster: the server's.
-        pod: the server.
-        looks: how many seconds may pass until it looks at its configuration again.
-    """
+def _complaints(cluster: Cluster, pod: str, reload_s: float) -> tuple[str, ...] | ProbeError:
+    """Return the current configuration errors in a CoreDNS pod's log, or the error from reading it."""
     path = f"/api/v1/namespaces/{DNS_NAMESPACE}/pods/{pod}/log"
     try:
-        complaints = read_complaints(cluster.text(path, tailLines=str(LOG_LINES)).splitlines())
-        if any(UNREADABLE in line for line in complaints):
-            lately = cluster.text(path, sinceSeconds=str(round(2 * looks)))
-            complaints = tuple(line for line in complaints if UNREADABLE not in line or UNREADABLE in lately)
-        return complaints
+        errors = read_complaints(cluster.text(path, tailLines=str(LOG_LINES)).splitlines())
+        if any(UNREADABLE in line for line in errors):
+            recent = cluster.text(path, sinceSeconds=str(round(2 * reload_s)))
+            errors = tuple(line for line in errors if UNREADABLE not in line or UNREADABLE in recent)
+        return errors
     except ProbeError as error:
         return error
 
 
 def read_complaints(lines: Sequence[str]) -> tuple[str, ...]:
-    """What a server complains about since it last took a configuration."""
-    complaints: dict[str, None] = {}
+    """Return the distinct configuration errors logged since the last start or successful reload."""
+    errors: dict[str, None] = {}
     for line in lines:
         if "Reloading complete" in line or line.startswith("CoreDNS-"):
-            complaints.clear()
-        elif any(word in line for word in COMPLAINTS):
-            complaints[line.strip()] = None
-    return tuple(complaints)
+            errors.clear()
+        elif any(marker in line for marker in COMPLAINTS):
+            errors[line.strip()] = None
+    return tuple(errors)
 
 
 def read_server(region: str, pod: KubeObject, errors: tuple[str, ...]) -> DnsServer:
-    """A pod that serves DNS."""
+    """Convert a CoreDNS Pod object."""
     states = pod.get("status", {}).get("containerStatuses") or []
     images = (container.get("image", "") for container in pod["spec"].get("containers", ()))
     return DnsServer(
@@ -332,13 +321,9 @@ def read_frontends(
     nodes: Iterable[KubeObject],
     balancers: Mapping[str, Sequence[IPv4Address]],
 ) -> Iterator[DnsEntrance]:
-    """Where the Services in front of the DNS servers can be asked: ClusterIP, ports of nodes, load balancers.
+    """Yield the ClusterIPs, NodePorts and load balancers of the Services that select the DNS pods.
 
-    Args:
-        region: whose they are.
-        services: all of the cluster.
-        nodes: likewise.
-        balancers: addresses of the load balancers, by Service.
+    `balancers` maps Service names to their load balancer addresses.
     """
     addresses = [
         address
@@ -352,8 +337,8 @@ def read_frontends(
             if port.get("targetPort", port["port"]) not in (DNS_PORT, "dns", "dns-tcp") and port["port"] != DNS_PORT:
                 continue
             protocol = ProbeProtocol(port.get("protocol", "TCP").lower())
-            if own := read_address(spec.get("clusterIP")):
-                yield DnsEntrance(region, name, own, port["port"], protocol, internal=True)
+            if cluster_ip := read_address(spec.get("clusterIP")):
+                yield DnsEntrance(region, name, cluster_ip, port["port"], protocol, internal=True)
             for address in addresses if port.get("nodePort") else ():
                 yield DnsEntrance(region, name, address, port["nodePort"], protocol, internal=False)
             for address in balancers.get(name, ()):
@@ -361,7 +346,7 @@ def read_frontends(
 
 
 def read_service(region: str, service: KubeObject) -> DatabaseService:
-    """A Service of the database."""
+    """Convert a database Service object."""
     spec = service["spec"]
     return DatabaseService(
         region,
@@ -374,90 +359,81 @@ def read_service(region: str, service: KubeObject) -> DatabaseService:
     )
 
 
-# --- what is asked from pods --------------------------------------------------------------------------------------
-
-
 def _ask(
-    mesh: Mesh, probe_set: ProbeSet, listed: Mapping[str, Listed]
+    mesh: Mesh, probe_set: ProbeSet, by_region: Mapping[str, Listed]
 ) -> tuple[tuple[DnsAnswer, ...], tuple[Gap, ...]]:
-    """All questions of every region, from one of its pods."""
+    """Run each region's queries from one of its probe pods."""
     plan = mesh.fleet.plan
-    askers = {pod.region: pod for pod in reversed(first_on_each_node(probe_set))}
+    clients = {pod.region: pod for pod in reversed(first_on_each_node(probe_set))}
     gaps = [
-        Gap(region, "DNS", "no probe pod runs there", ("responses",)) for region in mesh.regions if region not in askers
+        Gap(region, "DNS", "no probe pod is running", ("responses",))
+        for region in mesh.regions
+        if region not in clients
     ]
     databases = Capability.DATABASE_PODS in mesh.fleet.capabilities
     limit = plan.budgets.dns_answer.total_seconds()
 
-    def ask(cluster: Cluster, pod: ProbePod) -> list[DnsAnswer]:
+    def run(cluster: Cluster, pod: ProbePod) -> list[DnsAnswer]:
         return ask_patiently(
-            lambda questions: ask_names(cluster, pod, questions),
-            lambda: list(questions_of(plan, pod.region, listed, databases=databases)),
+            lambda queries: ask_names(cluster, pod, queries),
+            lambda: list(questions_of(plan, pod.region, by_region, databases=databases)),
             limit,
         )
 
-    answers: list[DnsAnswer] = []
-    for pod, told in mesh.each(askers.values(), lambda pod: pod.region, ask):
-        if isinstance(told, ProbeError):
-            gaps.append(Gap(pod.region, f"answers of DNS to {pod.name}", str(told), ("responses",)))
+    responses: list[DnsAnswer] = []
+    for pod, result in mesh.each(clients.values(), lambda pod: pod.region, run):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap(pod.region, f"DNS queries from {pod.name}", str(result), ("responses",)))
         else:
-            answers += told
-    return tuple(answers), tuple(gaps)
+            responses += result
+    return tuple(responses), tuple(gaps)
 
 
 def ask_names(
-    cluster: Cluster, pod: ProbePod, questions: Sequence[Question], *, timeout: float = TIMEOUT_S
+    cluster: Cluster, pod: ProbePod, queries: Sequence[Question], *, timeout: float = TIMEOUT_S
 ) -> list[DnsAnswer]:
-    """Ask from a pod, all at once.
+    """Send queries concurrently from a probe pod and return the results in order. `timeout` is in seconds.
 
     Raises:
-        ProbeError: the agent did not answer, or must not be believed.
+        ProbeError: the agent or its positive control failed.
     """
-    operation = {"op": "dns", "queries": [each.spec for each in questions], "timeout": timeout, "tries": TRIES}
-    answers = ask_probe(cluster, pod, operation, within=WITHIN)["answers"]
-    return [read_answer(pod, each, told) for each, told in zip(questions, answers, strict=True)]
+    operation = {"op": "dns", "queries": [each.spec for each in queries], "timeout": timeout, "tries": TRIES}
+    responses = ask_probe(cluster, pod, operation, within=WITHIN)["answers"]
+    return [read_answer(pod, each, result) for each, result in zip(queries, responses, strict=True)]
 
 
 def ask_patiently(
-    ask: Callable[[Sequence[Question]], list[DnsAnswer]], questions: Callable[[], Sequence[Question]], limit: float
+    send: Callable[[Sequence[Question]], list[DnsAnswer]], make_queries: Callable[[], Sequence[Question]], limit: float
 ) -> list[DnsAnswer]:
-    """Ask, and ask again what a server failed to find out, or told too late.
+    """Send queries, and retry once those that return SERVFAIL or respond late.
 
-    It may have lost a packet of its own, and a machine that is busy is late now and then; what is wrong by design is
-    wrong twice.
+    The retry separates misconfiguration from a lost upstream packet or a briefly overloaded node.
 
     Args:
-        ask: asks all at once.
-        questions: all questions in the same order each time, but with new names that nobody has: servers remember them.
-        limit: for an answer (s).
+        send: sends a batch of queries.
+        make_queries: builds the queries in a fixed order, with new nonexistent names to avoid negative caching.
+        limit: the latency budget in seconds.
     """
-    answers = ask(questions())
-    vain = [
-        place
-        for place, each in enumerate(answers)
+    responses = send(make_queries())
+    failed = [
+        index
+        for index, each in enumerate(responses)
         if each.code == SERVER_FAILURE or (each.code and each.seconds > limit)
     ]
-    if vain:
-        anew = questions()
-        for place, answer in zip(vain, ask([anew[place] for place in vain]), strict=True):
-            answers[place] = answer
-    return answers
+    if failed:
+        retries = make_queries()
+        for index, response in zip(failed, send([retries[index] for index in failed]), strict=True):
+            responses[index] = response
+    return responses
 
 
-def questions_of(plan: Plan, region: str, listed: Mapping[str, Listed], *, databases: bool) -> Iterator[Question]:
-    """What is asked from a region.
+def questions_of(plan: Plan, region: str, by_region: Mapping[str, Listed], *, databases: bool) -> Iterator[Question]:
+    """Yield the queries to send from a region. Database names are included only if `databases` is set."""
+    resolver = plan.region(region).dns_address
+    nonce = secrets.token_hex(4)  # avoids negative caching
 
-    Args:
-        plan: whose names.
-        region: the asker's.
-        listed: what the clusters list.
-        databases: whether there are database pods to ask for.
-    """
-    own = plan.region(region).dns_address
-    nobody = secrets.token_hex(4)  # a name that nobody has asked for yet, so that no cache knows it
-
-    def local(purpose: Purpose, name: str, owner: str, **more: Any) -> Question:
-        return Question(own, DNS_PORT, region, False, purpose, name, owner, **more)
+    def local(purpose: Purpose, name: str, owner: str, **options: Any) -> Question:
+        return Question(resolver, DNS_PORT, region, False, purpose, name, owner, **options)
 
     yield local(Purpose.LOCAL, LOCAL_NAME, region)
     if plan.external_name:
@@ -468,108 +444,107 @@ def questions_of(plan: Plan, region: str, listed: Mapping[str, Listed], *, datab
             yield from _database_questions(plan, other.name, local)
         if other.name == region:
             continue
-        # Another name for each protocol: servers keep answers, whichever way they came.
+        # UDP and TCP share the cache, so each needs its own name.
         for protocol in (ProbeProtocol.UDP, ProbeProtocol.TCP):
-            name = f"nobody-{nobody}-{protocol.value}.{zone}"
+            name = f"absent-{nonce}-{protocol.value}.{zone}"
             yield local(Purpose.ABSENT, name, other.name, protocol=protocol)
-        known = (
-            next((server for server in listed[other.name].servers if server.address), None)
-            if other.name in listed
+        dns_pod = (
+            next((server for server in by_region[other.name].servers if server.address), None)
+            if other.name in by_region
             else None
         )
-        if known:
-            host = str(known.address).replace(".", "-")
+        if dns_pod:
+            host = str(dns_pod.address).replace(".", "-")
             yield local(Purpose.PRIVATE, f"{host}.kube-dns.{DNS_NAMESPACE}.{SERVICE_DOMAIN}", other.name)
-    if region in listed:
-        yield from _direct_questions(plan, listed[region], f"nobody-{nobody}")
+    if region in by_region:
+        yield from _direct_questions(plan, by_region[region], f"absent-{nonce}")
 
 
 def _database_questions(plan: Plan, owner: str, local: Callable[..., Question]) -> Iterator[Question]:
     database, zone = database_of(plan), zone_of(plan, owner)
     for protocol in (ProbeProtocol.UDP, ProbeProtocol.TCP):
-        ask = partial(local, owner=owner, protocol=protocol)
+        query = partial(local, owner=owner, protocol=protocol)
         for number in range(database.replicas):
-            yield ask(Purpose.DATABASE_POD, f"{database.service}-{number}.{database.service}.{zone}")
-        yield ask(Purpose.DATABASE_MEMBERS, f"{database.service}.{zone}")
-        yield ask(Purpose.DATABASE_PORTS, f"_grpc._tcp.{database.service}.{zone}", kind="SRV")
-        yield ask(Purpose.DATABASE_PUBLIC, f"{database.public_service}.{zone}")
+            yield query(Purpose.DATABASE_POD, f"{database.service}-{number}.{database.service}.{zone}")
+        yield query(Purpose.DATABASE_MEMBERS, f"{database.service}.{zone}")
+        yield query(Purpose.DATABASE_PORTS, f"_grpc._tcp.{database.service}.{zone}", kind="SRV")
+        yield query(Purpose.DATABASE_PUBLIC, f"{database.public_service}.{zone}")
 
 
-def _direct_questions(plan: Plan, own: Listed, host: str) -> Iterator[Question]:
-    """The targets of the region's forwards are asked themselves."""
+def _direct_questions(plan: Plan, objects: Listed, host: str) -> Iterator[Question]:
+    """Yield a UDP and a TCP query for each upstream of a planned zone."""
     regions = {zone_of(plan, region.name): region.name for region in plan.regions}
     seen: set[tuple[IPv4Address, int]] = set()
-    for found in zone_forwards(parse(own.configuration.files)):
-        if found.zone not in regions:
+    for rule in zone_forwards(parse(objects.configuration.files)):
+        if rule.zone not in regions:
             continue
-        for address, port in found.forward.targets:
+        for address, port in rule.forward.targets:
             if (address, port) in seen:
                 continue
             seen.add((address, port))
-            region = regions[found.zone]
+            region = regions[rule.zone]
             for protocol in (ProbeProtocol.UDP, ProbeProtocol.TCP):
-                name = f"{host}.{found.zone}"
+                name = f"{host}.{rule.zone}"
                 yield Question(address, port, region, True, Purpose.ABSENT, name, region, protocol=protocol)
 
 
-def read_answer(pod: ProbePod, question: Question, told: Mapping[str, Any]) -> DnsAnswer:
-    """What came of a question."""
-    records = [*told.get("answers", ()), *(told.get("additional", ()) if question.kind == "SRV" else ())]
+def read_answer(pod: ProbePod, query: Question, result: Mapping[str, Any]) -> DnsAnswer:
+    """Convert the agent's result for a query."""
+    records = [*result.get("answers", ()), *(result.get("additional", ()) if query.kind == "SRV" else ())]
     addresses = [address for _, kind, _, value in records if kind == "A" and (address := read_address(value))]
-    services = [value.split() for _, kind, _, value in told.get("answers", ()) if kind == "SRV"]
+    services = [value.split() for _, kind, _, value in result.get("answers", ()) if kind == "SRV"]
     return DnsAnswer(
         source=pod.endpoint,
-        server=question.server,
-        server_region=question.server_region,
-        direct=question.direct,
-        purpose=question.purpose,
-        name=question.name,
-        kind=question.kind,
-        protocol=question.protocol,
-        region=question.region,
-        outcome=ProbeOutcome(told["outcome"]),
-        code=told.get("code", ""),
+        server=query.server,
+        server_region=query.server_region,
+        direct=query.direct,
+        purpose=query.purpose,
+        name=query.name,
+        kind=query.kind,
+        protocol=query.protocol,
+        region=query.region,
+        outcome=ProbeOutcome(result["outcome"]),
+        code=result.get("code", ""),
         addresses=tuple(sorted(addresses)),
         targets=tuple(sorted((host, int(port)) for _priority, _weight, port, host in services)),
-        ttl=min((ttl for _, _, ttl, _ in told.get("answers", ())), default=None),
-        seconds=round(told["seconds"], 4),
-        truncated=bool(told.get("truncated")),
-        detail=told["detail"],
-        port=question.port,
+        ttl=min((ttl for _, _, ttl, _ in result.get("answers", ())), default=None),
+        seconds=round(result["seconds"], 4),
+        truncated=bool(result.get("truncated")),
+        detail=result["detail"],
+        port=query.port,
     )
 
 
-# --- what database pods say ---------------------------------------------------------------------------------------
-
-
 def _ask_members(mesh: Mesh, members: Sequence[DatabaseMember]) -> tuple[tuple[DatabaseMember, ...], tuple[Gap, ...]]:
-    """How each database pod sees itself and the join list."""
+    """Look up the pod's FQDN and the join list inside each database pod."""
     if Capability.DATABASE_PODS not in mesh.fleet.capabilities:
         return (), ()
     plan = mesh.fleet.plan
     names = join_list(plan)
 
-    def ask(cluster: Cluster, member: DatabaseMember) -> str:
+    def run(cluster: Cluster, member: DatabaseMember) -> str:
         command = ["/bin/sh", "-c", MEMBER_SCRIPT, "sh", *names]
-        done = cluster.exec(member.namespace, member.pod, command, within=MEMBER_WITHIN)
-        if done.exit_code:
-            output = (done.stderr or done.stdout).decode("utf-8", "replace").strip()
-            raise ProbeError(f"/bin/sh failed with exit code {done.exit_code}: {output}")
-        return done.stdout.decode("utf-8", "replace")
+        process = cluster.exec(member.namespace, member.pod, command, within=MEMBER_WITHIN)
+        if process.exit_code:
+            output = (process.stderr or process.stdout).decode("utf-8", "replace").strip()
+            raise ProbeError(f"/bin/sh failed with exit code {process.exit_code}: {output}")
+        return process.stdout.decode("utf-8", "replace")
 
-    seen: list[DatabaseMember] = []
+    resolved: list[DatabaseMember] = []
     gaps: list[Gap] = []
-    for member, told in mesh.each(members, lambda member: member.region, ask):
-        if isinstance(told, ProbeError):
-            gaps.append(Gap(member.region, f"names inside {member.namespace}/{member.pod}", str(told), ("members",)))
-            seen.append(member)
+    for member, result in mesh.each(members, lambda member: member.region, run):
+        if isinstance(result, ProbeError):
+            gaps.append(
+                Gap(member.region, f"DNS lookups in {member.namespace}/{member.pod}", str(result), ("members",))
+            )
+            resolved.append(member)
         else:
-            seen.append(read_member(member, told.splitlines()))
-    return tuple(seen), tuple(gaps)
+            resolved.append(read_member(member, result.splitlines()))
+    return tuple(resolved), tuple(gaps)
 
 
 def join_list(plan: Plan) -> list[str]:
-    """The names by which members look for each other, as the published manifests write them."""
+    """Return POD.SERVICE.NAMESPACE for every planned database pod, the form used in `cockroach start --join`."""
     database = database_of(plan)
     return [
         f"{database.service}-{number}.{database.service}.{namespace_of(plan, region.name)}"
@@ -579,7 +554,7 @@ def join_list(plan: Plan) -> list[str]:
 
 
 def read_member(member: DatabaseMember, lines: Sequence[str]) -> DatabaseMember:
-    """What the script said in a database pod."""
+    """Return the pod with the parsed output of `MEMBER_SCRIPT` added."""
     words = [line.split() for line in lines[1:]]
     options = [option for line in words if line[:1] == ["options"] for option in line[1:]]
     dots = [option.partition(":")[2] for option in options if option.startswith("ndots:")]
@@ -593,83 +568,79 @@ def read_member(member: DatabaseMember, lines: Sequence[str]) -> DatabaseMember:
     )
 
 
-# --- namespaces, and the outside ----------------------------------------------------------------------------------
-
-
 def _see_namespaces(
-    mesh: Mesh, listed: Mapping[str, Listed]
+    mesh: Mesh, by_region: Mapping[str, Listed]
 ) -> tuple[tuple[tuple[str, tuple[str, ...]], ...], tuple[Gap, ...]]:
-    """Which of the namespaces that zones are named after are there, in each cluster."""
+    """Return the planned or forwarded namespaces that exist in each cluster."""
     plan = mesh.fleet.plan
     names = {namespace_of(plan, region.name) for region in plan.regions}
-    for read in listed.values():
-        for found in zone_forwards(parse(read.configuration.files)):
-            if lies_within(found.zone, SERVICE_DOMAIN) and found.zone != SERVICE_DOMAIN:
-                names.add(found.zone.removesuffix(f".{SERVICE_DOMAIN}").rpartition(".")[2])
+    for objects in by_region.values():
+        for rule in zone_forwards(parse(objects.configuration.files)):
+            if within(rule.zone, SERVICE_DOMAIN) and rule.zone != SERVICE_DOMAIN:
+                names.add(rule.zone.removesuffix(f".{SERVICE_DOMAIN}").rpartition(".")[2])
 
-    def look(cluster: Cluster) -> tuple[str, ...]:
+    def find_existing(cluster: Cluster) -> tuple[str, ...]:
         return tuple(name for name in sorted(names) if cluster.has_namespace(name))
 
-    there: list[tuple[str, tuple[str, ...]]] = []
+    namespaces: list[tuple[str, tuple[str, ...]]] = []
     gaps: list[Gap] = []
-    for region, seen in mesh.each_region(look):
-        if isinstance(seen, ProbeError):
-            gaps.append(Gap(region, "namespaces", str(seen), ("namespaces",)))
+    for region, result in mesh.each_region(find_existing):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap(region, "namespaces", str(result), ("namespaces",)))
         else:
-            there.append((region, seen))
-    return tuple(there), tuple(gaps)
+            namespaces.append((region, result))
+    return tuple(namespaces), tuple(gaps)
 
 
 OutsideAnswers = tuple[tuple[str, IPv4Address, int, ProbeOutcome], ...]
 
 
-def _ask_from_outside(mesh: Mesh, listed: Mapping[str, Listed]) -> tuple[OutsideAnswers, tuple[Gap, ...]]:
-    """Ask every public address of a node for a name, at port 53 and at the ports of DNS on nodes."""
-    places = outposts(mesh.fleet, Stand.INTERNET)[:1]
-    if not places:
+def _ask_from_outside(mesh: Mesh, by_region: Mapping[str, Listed]) -> tuple[OutsideAnswers, tuple[Gap, ...]]:
+    """Query the nodes' public addresses from the first internet vantage point."""
+    vantages = outposts(mesh.fleet, Stand.INTERNET)[:1]
+    if not vantages:
         return (), ()
-    targets, gaps = outside_targets(mesh.networks(), listed)
-    questions = [
+    targets, gaps = outside_targets(mesh.networks(), by_region)
+    queries = [
         [str(address), port, LOCAL_NAME, "A", protocol.value]
         for _, address, port in targets
         for protocol in (ProbeProtocol.UDP, ProbeProtocol.TCP)
     ]
     operation: dict[str, Any] = {
         "op": "dns",
-        "queries": questions,
+        "queries": queries,
         "timeout": OUTSIDE_TIMEOUT_S,
         "tries": TRIES,
     }
-    if places[0].address is not None:
-        operation["source"] = str(places[0].address)
+    if vantages[0].address is not None:
+        operation["source"] = str(vantages[0].address)
     try:
-        (told,) = run_agent_at(places[0], [operation], within=WITHIN).operations
-        if "error" in told:
-            raise ProbeError(f"{places[0].name}: {told['error']}")
+        (result,) = run_agent_at(vantages[0], [operation], within=WITHIN).operations
+        if "error" in result:
+            raise ProbeError(f"{vantages[0].name}: {result['error']}")
     except ProbeError as error:
-        return (), (Gap("", f"DNS questions from {places[0].name}", str(error), ("outside",)),)
-    outcomes = [ProbeOutcome(answer["outcome"]) for answer in told["answers"]]
+        return (), (Gap("", f"DNS queries from {vantages[0].name}", str(error), ("outside",)),)
+    outcomes = [ProbeOutcome(response["outcome"]) for response in result["answers"]]
     rows = [target for target in targets for _ in range(2)]
     return tuple((*row, outcome) for row, outcome in zip(rows, outcomes, strict=True)), tuple(gaps)
 
 
 def outside_targets(
-    told: Networks, listed: Mapping[str, Listed]
+    networks: Networks, by_region: Mapping[str, Listed]
 ) -> tuple[list[tuple[str, IPv4Address, int]], list[Gap]]:
-    """Where nodes could answer the internet: region, public address, port.
+    """Return the (region, public address, port) targets to query from the internet, and the gaps.
 
-    What the cloud does not tell of a region is a gap only where the cluster knows no public address either.
+    Missing cloud facts are a gap only for regions whose Node objects have no public address either.
     """
     targets = [
         (node.region, node.public_address, port)
-        for node in public_nodes(told, (node for read in listed.values() for node in read.nodes))
+        for node in public_nodes(networks, (node for objects in by_region.values() for node in objects.nodes))
         if node.public_address is not None
-        for port in sorted(_public_ports(listed[node.region]))
+        for port in sorted(_public_ports(by_region[node.region]))
     ]
     known = {region for region, _, _ in targets}
-    return targets, [replace(gap, parts=("outside",)) for gap in told.gaps if gap.region not in known]
+    return targets, [replace(gap, parts=("outside",)) for gap in networks.gaps if gap.region not in known]
 
 
-def _public_ports(read: Listed) -> set[int]:
-    """Ports at which a node could answer DNS questions."""
-    return {DNS_PORT} | {frontend.port for frontend in read.frontends if not frontend.internal}
+def _public_ports(objects: Listed) -> set[int]:
+    return {DNS_PORT} | {frontend.port for frontend in objects.frontends if not frontend.internal}

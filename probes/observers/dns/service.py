@@ -1,5 +1,5 @@
-"""A cluster's DNS, as everybody asks it."""
+"""Constants for probing a cluster's DNS Service."""
 
 DNS_PORT = 53
 IDENTIFYING_NAME = "kubernetes.default.svc.cluster.local"
-"""Every cluster answers it with an address of its own service range; asked for where no endpoint is known."""
+"""Resolves in every cluster to an address in the local service CIDR."""

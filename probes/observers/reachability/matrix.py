@@ -1,4 +1,4 @@
-"""The reachability matrix: every probe pod knocks at every other, or at a sample, every node at every other node."""
+"""Probe pod-to-pod and node-to-node connectivity over ICMP, TCP and UDP."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 TIMEOUT_S = 3.0
-"""Long enough for one more SYN by the kernel (after 1 s), and for three datagrams."""
+"""Allows for one SYN retransmission (after 1 s) or three datagrams."""
 
 TRIES = 3
 WINDOW = 256
@@ -26,9 +26,9 @@ NODE_PROTOCOLS = (ProbeProtocol.ICMP, ProbeProtocol.TCP)
 
 
 def observe_reachability(mesh: Mesh, probe_set: ProbeSet) -> ReachabilityMatrix:
-    """Run one plan in every probe, all at once: pods with pods, hosts with hosts.
+    """Run the agent in all probe pods concurrently and return the connectivity matrix.
 
-    Where the pairs of pods are more than the fleet wants probed, a sample of them is; hosts always probe all others.
+    Pod pairs are sampled above `probes.full_mesh_limit`. An agent failure makes its probes inconclusive.
     """
     pods = probe_set.pods
     targets, sampling = choose_targets(pods, mesh.fleet.full_mesh_limit, mesh.run_id)
@@ -40,20 +40,20 @@ def observe_reachability(mesh: Mesh, probe_set: ProbeSet) -> ReachabilityMatrix:
     runs = mesh.each(range(len(pods)), lambda source: pods[source].region, run)
     seconds = time.monotonic() - started
     probes: list[Probe] = []
-    for source, outcome in runs:
+    for source, result in runs:
         for number, protocol in enumerate(protocols_of(pods[source])):
             ports = [port_of(pods[target], protocol) for target in targets[source]]
-            if isinstance(outcome, ProbeError):
+            if isinstance(result, ProbeError):
                 probes += (
-                    Probe(source, target, protocol, port, ProbeOutcome.INCONCLUSIVE, detail=str(outcome))
+                    Probe(source, target, protocol, port, ProbeOutcome.INCONCLUSIVE, detail=str(result))
                     for target, port in zip(targets[source], ports, strict=True)
                 )
             else:
-                probes += read_batch(source, targets[source], ports, protocol, outcome.operations[0]["batches"][number])
+                probes += read_batch(source, targets[source], ports, protocol, result.operations[0]["batches"][number])
     return ReachabilityMatrix(
         endpoints=tuple(pod.endpoint for pod in pods),
         probes=tuple(probes),
-        agents=tuple(read_health(source, outcome) for source, outcome in runs),
+        agents=tuple(read_health(source, result) for source, result in runs),
         probes_per_second=len(probes) / seconds if probes else None,
         gaps=probe_set.gaps,
         sampling=sampling,
@@ -63,32 +63,29 @@ def observe_reachability(mesh: Mesh, probe_set: ProbeSet) -> ReachabilityMatrix:
 def choose_targets(
     pods: Sequence[ProbePod], limit: int, seed: str
 ) -> tuple[dict[int, tuple[int, ...]], Sampling | None]:
-    """Whom each probe knocks at, by places in the row of probes, and what was left out on the way.
+    """Return the target indexes for each index of `pods`, and the sampling, if any.
 
-    Args:
-        pods: pods and hosts.
-        limit: ordered pairs of pods that are not too many.
-        seed: what a sample is drawn from.
+    `limit` and `seed` are those of `choose_pairs`. Host network pods probe only each other and are never sampled.
     """
     targets: dict[int, tuple[int, ...]] = {}
     sampling = None
     for on_host in (False, True):
-        places = [place for place, pod in enumerate(pods) if pod.on_host == on_host]
-        homes = [(pods[place].region, pods[place].node) for place in places]
-        choice = choose_pairs(homes, limit=len(places) ** 2 if on_host else limit, seed=seed)
-        for place, chosen in zip(places, choice.targets, strict=True):
-            targets[place] = tuple(places[target] for target in chosen)
-        sampling = sampling or choice.sampling
+        indexes = [index for index, pod in enumerate(pods) if pod.on_host == on_host]
+        nodes = [(pods[index].region, pods[index].node) for index in indexes]
+        selection = choose_pairs(nodes, limit=len(indexes) ** 2 if on_host else limit, seed=seed)
+        for index, chosen in zip(indexes, selection.targets, strict=True):
+            targets[index] = tuple(indexes[target] for target in chosen)
+        sampling = sampling or selection.sampling
     return targets, sampling
 
 
 def protocols_of(pod: ProbePod) -> tuple[ProbeProtocol, ...]:
-    """How a probe knocks: nodes are spared UDP, which their firewalls need not let through."""
+    """Return the protocols to probe from a pod. Nodes skip UDP, which their firewalls need not allow."""
     return NODE_PROTOCOLS if pod.on_host else POD_PROTOCOLS
 
 
 def port_of(pod: ProbePod, protocol: ProbeProtocol) -> int:
-    """Where to knock; 0 for ICMP."""
+    """Return the pod's listener port for a protocol, or 0 for ICMP."""
     return {ProbeProtocol.ICMP: 0, ProbeProtocol.TCP: pod.tcp_port, ProbeProtocol.UDP: pod.udp_port}[protocol]
 
 
@@ -105,15 +102,15 @@ def _run(cluster: Cluster, pod: ProbePod, targets: list[ProbePod]) -> AgentRun:
     ]
     operation: Operation = {"op": "probe", "batches": batches}
     # Enough even when every probe is dropped.
-    within = timedelta(seconds=10 + TIMEOUT_S * (1 + len(targets) / WINDOW))
-    run = run_agent(cluster, pod.namespace, pod.name, [operation], within=within, control=pod.control)
+    timeout = timedelta(seconds=10 + TIMEOUT_S * (1 + len(targets) / WINDOW))
+    run = run_agent(cluster, pod.namespace, pod.name, [operation], within=timeout, control=pod.control)
     if "error" in run.operations[0]:
         raise ProbeError(f"{pod.identity}: {run.operations[0]['error']}")
     return run
 
 
 def read_health(endpoint: int, run: AgentRun | ProbeError) -> AgentHealth:
-    """How the instrument fared at that endpoint."""
+    """Derive an agent's health from its result or error."""
     if isinstance(run, ProbeError):
         return AgentHealth(endpoint, loopback_ok=False, error=str(run))
     return AgentHealth(endpoint, not run.control_failure, run.retries, run.control_failure)
@@ -122,7 +119,7 @@ def read_health(endpoint: int, run: AgentRun | ProbeError) -> AgentHealth:
 def read_batch(
     source: int, targets: Sequence[int], ports: Sequence[int], protocol: ProbeProtocol, batch: dict[str, Any]
 ) -> list[Probe]:
-    """The probes of a batch, from the columns of its result."""
+    """Convert the agent's columnar batch result to probes."""
     names = ("outcome", "peer", "ttl", "detail")
     rows = zip(targets, ports, batch["rtt_us"], *(column(batch, name) for name in names), strict=True)
     return [

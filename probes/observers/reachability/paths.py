@@ -1,4 +1,4 @@
-"""Paths that lead elsewhere than to a pod: the service addresses of the clusters, and the world outside."""
+"""Probe the kube-dns ClusterIPs and the egress target from pods."""
 
 from __future__ import annotations
 
@@ -25,41 +25,40 @@ WITHIN = timedelta(seconds=15)
 DNS_PODS = "k8s-app=kube-dns"
 DNS_NAMESPACE = "kube-system"
 ENDPOINT_NAME = "{}.kube-dns.kube-system.svc.cluster.local"
-"""The name of an endpoint of cluster DNS, which begins with its address: no cluster but its own knows it, so that the
-answer tells which cluster gave it, even where all have the same service range."""
+"""The record of a kube-dns endpoint. It exists in one cluster only, so it identifies the responding cluster."""
 
 KINDS = {"dns-udp": ProbeProtocol.UDP, "dns-tcp": ProbeProtocol.TCP}
 
 
 def observe_paths(mesh: Mesh, probe_set: ProbeSet) -> Paths:
-    """Ask every region's DNS address from one pod of each region, and knock at the egress target from every node."""
+    """Query every kube-dns ClusterIP from one pod per region, and connect to the egress target from one per node."""
     plan = mesh.fleet.plan
     sources = first_on_each_node(probe_set)
-    askers = {pod.region: pod.identity for pod in reversed(sources)}
+    dns_clients = {pod.region: pod.identity for pod in reversed(sources)}
     services: list[ServiceProbe] = []
     egress: list[EgressProbe] = []
     gaps = [
-        Gap(region, "service addresses and egress", "no probe pod runs there")
+        Gap(region, "ClusterIPs and egress", "no probe pod is running")
         for region in mesh.regions
-        if region not in askers
+        if region not in dns_clients
     ]
     gaps += (replace(gap, parts=("egress",)) for gap in probe_set.gaps)
 
-    def asks(pod: ProbePod) -> bool:
-        return askers[pod.region] == pod.identity
+    def is_dns_client(pod: ProbePod) -> bool:
+        return dns_clients[pod.region] == pod.identity
 
-    endpoints = {region: told for region, told in mesh.each_region(dns_endpoint) if isinstance(told, IPv4Address)}
-    wanted = [pod for pod in sources if asks(pod) or plan.egress]
+    endpoints = {region: result for region, result in mesh.each_region(dns_endpoint) if isinstance(result, IPv4Address)}
+    clients = [pod for pod in sources if is_dns_client(pod) or plan.egress]
     for pod, run in mesh.each(
-        wanted,
+        clients,
         lambda pod: pod.region,
-        lambda cluster, pod: _run(cluster, pod, operations(plan, endpoints if asks(pod) else None)),
+        lambda cluster, pod: _run(cluster, pod, operations(plan, endpoints if is_dns_client(pod) else None)),
     ):
         if isinstance(run, ProbeError):
-            gaps.append(Gap(pod.region, f"service addresses and egress from {pod.name}", str(run)))
+            gaps.append(Gap(pod.region, f"ClusterIPs and egress from {pod.name}", str(run)))
             continue
         if run.control_failure:
-            gaps.append(Gap(pod.region, f"service addresses and egress from {pod.name}", run.control_failure))
+            gaps.append(Gap(pod.region, f"ClusterIPs and egress from {pod.name}", run.control_failure))
             continue
         for batch in run.operations[0]["batches"]:
             if batch["kind"] == "line":
@@ -70,19 +69,14 @@ def observe_paths(mesh: Mesh, probe_set: ProbeSet) -> Paths:
 
 
 def dns_endpoint(cluster: Cluster) -> IPv4Address | None:
-    """The address of a pod that serves that cluster's DNS. Raises ApiError."""
+    """Return the IP of a Ready DNS pod, if any. Raises ApiError if pods cannot be listed."""
     pods = cluster.items("/api/v1/pods", labelSelector=DNS_PODS)
     ready = [pod for pod in pods if pod["metadata"]["namespace"] == DNS_NAMESPACE and is_ready(pod)]
     return next(filter(None, map(ipv4_of, ready)), None)
 
 
 def operations(plan: Plan, endpoints: Mapping[str, IPv4Address] | None) -> list[Operation]:
-    """What one pod does.
-
-    Args:
-        plan: what to knock at.
-        endpoints: a DNS server's own address by region, as far as it is known; None for a pod that does not ask DNS.
-    """
+    """Build the agent operations for one pod. `endpoints` maps regions to a DNS pod IP; None omits DNS queries."""
     batches: list[dict[str, Any]] = []
     if endpoints is not None:
         servers = [
@@ -96,7 +90,7 @@ def operations(plan: Plan, endpoints: Mapping[str, IPv4Address] | None) -> list[
 
 
 def identifying_name(endpoint: IPv4Address | None) -> str:
-    """What to ask a cluster's DNS for."""
+    """Return a name whose record identifies the cluster of a DNS pod, or a generic name if there is no pod."""
     return ENDPOINT_NAME.format(str(endpoint).replace(".", "-")) if endpoint else IDENTIFYING_NAME
 
 
@@ -110,7 +104,7 @@ def _run(cluster: Cluster, pod: ProbePod, plan: list[Operation]) -> AgentRun:
 def read_services(
     plan: Plan, endpoints: Mapping[str, IPv4Address], pod: ProbePod, batch: dict[str, Any]
 ) -> list[ServiceProbe]:
-    """The answers of the regions' DNS addresses."""
+    """Convert a batch of DNS results, one per planned region."""
     rows = zip(plan.regions, *(column(batch, name) for name in ("outcome", "answer", "detail")), strict=True)
     return [
         ServiceProbe(
@@ -119,18 +113,15 @@ def read_services(
             address=region.dns_address,
             protocol=KINDS[batch["kind"]],
             outcome=ProbeOutcome(outcome),
-            answered_by=region_of_answer(plan, endpoints, answer or ""),
-            detail=detail or answer or "",
+            answered_by=region_of_answer(plan, endpoints, response or ""),
+            detail=detail or response or "",
         )
-        for region, outcome, answer, detail in rows
+        for region, outcome, response, detail in rows
     ]
 
 
 def region_of_answer(plan: Plan, endpoints: Mapping[str, IPv4Address], answer: str) -> str:
-    """The region whose DNS must have given that answer; "" when it could be any or none.
-
-    It is known by its endpoint, or by its service range where no other region has the same.
-    """
+    """Identify the responding region by a DNS pod IP or a unique service CIDR; return "" if that is not possible."""
     regions = {address: region for region, address in endpoints.items()}
     for word in answer.split()[1:]:
         address = read_address(word)
@@ -145,11 +136,11 @@ def region_of_answer(plan: Plan, endpoints: Mapping[str, IPv4Address], answer: s
 
 
 def read_egress(plan: Plan, pod: ProbePod, batch: dict[str, Any]) -> EgressProbe:
-    """What the host outside answered."""
+    """Convert the result of an egress probe, whose response starts with the observed source address."""
     assert plan.egress is not None
-    outcome, answer, detail = (column(batch, name)[0] for name in ("outcome", "answer", "detail"))
+    outcome, response, detail = (column(batch, name)[0] for name in ("outcome", "answer", "detail"))
     try:
-        seen = IPv4Address(answer.split()[0]) if answer else None
+        source = IPv4Address(response.split()[0]) if response else None
     except AddressValueError:
-        seen, detail = None, f"the target answered something else than an address: {answer!r}"
-    return EgressProbe(pod.endpoint, plan.egress.address, plan.egress.port, ProbeOutcome(outcome), seen, detail or "")
+        source, detail = None, f"the target's response is not an IPv4 address: {response!r}"
+    return EgressProbe(pod.endpoint, plan.egress.address, plan.egress.port, ProbeOutcome(outcome), source, detail or "")

@@ -1,4 +1,4 @@
-"""Round trips and throughput between regions, pod to pod and node to node, on the same pair of nodes."""
+"""Measure inter-region latency and throughput between pods and, as a baseline, between their nodes."""
 
 from __future__ import annotations
 
@@ -19,18 +19,17 @@ SAMPLES = 20
 TIMEOUT_S = 1.0
 PATIENCE = 2
 ROUNDS = 10
-"""At most. A transfer is repeated until the two best agree: the question is what the path can carry, and a busy
-machine can only make a transfer slower."""
+"""The maximum number of transfers. They repeat until the two fastest agree, since load can only slow them down."""
 
 TRANSFER_BYTES = 4 << 20
 TRANSFER_SECONDS = 1.0
 ECHOES = ("icmp", "tcp")
-"""In order of preference; both are answered by the kernel, so that neither side's scheduling is measured."""
+"""In order of preference. The kernel replies to both, so process scheduling does not affect the RTT."""
 
 
 @dataclass(frozen=True)
 class Ends:
-    """The probes that stand for a region: a pod, and its node."""
+    """The probe pod that represents a region, and the host network pod on the same node."""
 
     pod: ProbePod
     host: ProbePod | None
@@ -38,12 +37,12 @@ class Ends:
 
 @dataclass
 class Measured:
-    """What was measured from one probe to another, as far as it has come.
+    """Measurements from one probe pod to another.
 
     Attributes:
-        echoes: round trips in seconds, by kind of echo; only of those that were answered.
-        throughput: bytes per second of the best transfer, None when there was none.
-        errors: why something is missing.
+        rtts: the round-trip times of successful probes in seconds, by protocol.
+        throughput: bytes per second of the fastest transfer, None if not measured.
+        errors: the reasons for missing values.
     """
 
     echoes: dict[str, list[float]]
@@ -57,22 +56,22 @@ Flow = tuple[ProbePod, ProbePod]
 def observe_quality(mesh: Mesh, probe_set: ProbeSet) -> PathQuality:
     """Measure every ordered pair of regions.
 
-    Round trips of all regions at once, pods first and nodes then; transfers one after the other, because two at once
-    would measure each other, and only where echoes were answered.
+    Latency is measured from all regions concurrently. Transfers run one at a time, so that they do not compete for
+    bandwidth, and only to reachable targets.
     """
     ends = ends_of_regions(probe_set)
     gaps = [
-        Gap(region, "round trips and throughput", "no probe pod runs there")
+        Gap(region, "latency and throughput", "no probe pod is running")
         for region in mesh.regions
         if region not in ends
     ]
-    sides = [[end.pod for end in ends.values()], [end.host for end in ends.values() if end.host]]
-    measured = {flow: seen for side in sides for flow, seen in _echoes(mesh, side).items()}
-    for turn in zip(*sides, strict=False):
-        for source in turn:
-            targets = [target for (start, target), seen in measured.items() if start == source and seen.echoes]
-            answers = _transfer(mesh.cluster(source.region), source, targets)
-            for target, (throughput, error) in zip(targets, answers, strict=True):
+    groups = [[end.pod for end in ends.values()], [end.host for end in ends.values() if end.host]]
+    measured = {pair: result for group in groups for pair, result in _echoes(mesh, group).items()}
+    for sources in zip(*groups, strict=False):
+        for source in sources:
+            targets = [target for (start, target), result in measured.items() if start == source and result.echoes]
+            results = _transfer(mesh.cluster(source.region), source, targets)
+            for target, (throughput, error) in zip(targets, results, strict=True):
                 measured[source, target].throughput = throughput
                 measured[source, target].errors += [error] if error else []
     pairs = [
@@ -85,13 +84,13 @@ def observe_quality(mesh: Mesh, probe_set: ProbeSet) -> PathQuality:
 
 
 def ends_of_regions(probe_set: ProbeSet) -> dict[str, Ends]:
-    """For each region its last node's pod and host: a plain worker rather than the reflector."""
+    """Select the probe pods on each region's last node, which is usually not a route reflector."""
     hosts = {(pod.region, pod.node): pod for pod in probe_set.on_hosts()}
     return {pod.region: Ends(pod, hosts.get((pod.region, pod.node))) for pod in first_on_each_node(probe_set)}
 
 
 def others(source: ProbePod, probes: Iterable[ProbePod]) -> list[ProbePod]:
-    """Those of the other regions."""
+    """Return the probe pods outside the source's region."""
     return [probe for probe in probes if probe.region != source.region]
 
 
@@ -99,69 +98,62 @@ def _between(measured: dict[Flow, Measured], source: ProbePod | None, target: Pr
     return measured[source, target] if source and target else None
 
 
-def _echoes(mesh: Mesh, side: list[ProbePod]) -> dict[Flow, Measured]:
-    """Round trips between all of one kind, every source at once."""
-    runs = mesh.each(side, lambda pod: pod.region, lambda cluster, pod: _echo(cluster, pod, others(pod, side)))
+def _echoes(mesh: Mesh, group: list[ProbePod]) -> dict[Flow, Measured]:
+    runs = mesh.each(group, lambda pod: pod.region, lambda cluster, pod: _echo(cluster, pod, others(pod, group)))
     return {
-        (source, target): Measured({}, None, [str(seen)]) if isinstance(seen, ProbeError) else seen[number]
-        for source, seen in runs
-        for number, target in enumerate(others(source, side))
+        (source, target): Measured({}, None, [str(result)]) if isinstance(result, ProbeError) else result[number]
+        for source, result in runs
+        for number, target in enumerate(others(source, group))
     }
 
 
 def _echo(cluster: Cluster, source: ProbePod, targets: list[ProbePod]) -> list[Measured]:
-    """Round trips to every target, one at a time; none to those who do not answer a first knock of all at once.
-
-    Raises:
-        ProbeError: the agent gave no result, or its own listener did not answer it.
-    """
-    knocks = [_batch(kind, targets, {"tries": PATIENCE}) for kind in ECHOES]
-    (first,) = _ask(cluster, source, [{"op": "probe", "batches": knocks}])
-    if "error" in first:
-        raise ProbeError(f"{source.identity}: {first['error']}")
+    """Measure the RTT to each reachable target in turn. Raises ProbeError if the agent or its control fails."""
+    prechecks = [_batch(kind, targets, {"tries": PATIENCE}) for kind in ECHOES]
+    (precheck,) = _ask(cluster, source, [{"op": "probe", "batches": prechecks}])
+    if "error" in precheck:
+        raise ProbeError(f"{source.identity}: {precheck['error']}")
     measured = [Measured({}, None, []) for _ in targets]
-    answering: list[tuple[int, str]] = []
-    for kind, batch in zip(ECHOES, first["batches"], strict=True):
+    reachable: list[tuple[int, str]] = []
+    for kind, batch in zip(ECHOES, precheck["batches"], strict=True):
         for number, (outcome, detail) in enumerate(zip(column(batch, "outcome"), column(batch, "detail"), strict=True)):
             if outcome == ProbeOutcome.OPEN.value:
-                answering.append((number, kind))
+                reachable.append((number, kind))
             else:
                 measured[number].errors.append(f"{kind}: {detail}")
-    trains = [
-        _batch(kind, [targets[number]] * SAMPLES, {"window": 1, "max_failures": PATIENCE}) for number, kind in answering
+    rtt_batches = [
+        _batch(kind, [targets[number]] * SAMPLES, {"window": 1, "max_failures": PATIENCE}) for number, kind in reachable
     ]
-    answers = _ask(cluster, source, [{"op": "probe", "batches": [train]} for train in trains])
-    for (number, kind), answer in zip(answering, answers, strict=True):
-        trips = read_trips(answer)
-        if isinstance(trips, str):
-            measured[number].errors.append(f"{kind}: {trips}")
+    results = _ask(cluster, source, [{"op": "probe", "batches": [rtt_batch]} for rtt_batch in rtt_batches])
+    for (number, kind), result in zip(reachable, results, strict=True):
+        rtts = read_trips(result)
+        if isinstance(rtts, str):
+            measured[number].errors.append(f"{kind}: {rtts}")
         else:
-            measured[number].echoes[kind] = trips
+            measured[number].echoes[kind] = rtts
     return measured
 
 
-def _batch(kind: str, targets: list[ProbePod], manner: dict[str, int]) -> dict[str, Any]:
-    places = [[str(target.address), target.tcp_port if kind == "tcp" else 0, target.identity] for target in targets]
-    return {"kind": kind, "targets": places, "timeout": TIMEOUT_S, **manner}
+def _batch(kind: str, targets: list[ProbePod], options: dict[str, int]) -> dict[str, Any]:
+    addresses = [[str(target.address), target.tcp_port if kind == "tcp" else 0, target.identity] for target in targets]
+    return {"kind": kind, "targets": addresses, "timeout": TIMEOUT_S, **options}
 
 
 def _ask(cluster: Cluster, source: ProbePod, operations: list[Operation]) -> Sequence[dict[str, Any]]:
-    """What the agent answers. Raises ProbeError."""
-    within = timedelta(seconds=5 + len(operations) * ((PATIENCE + 1) * TIMEOUT_S + SAMPLES * 0.2))
-    return run_probe(cluster, source, operations, within=within).operations
+    timeout = timedelta(seconds=5 + len(operations) * ((PATIENCE + 1) * TIMEOUT_S + SAMPLES * 0.2))
+    return run_probe(cluster, source, operations, within=timeout).operations
 
 
 def read_trips(answer: dict[str, Any]) -> list[float] | str:
-    """The round trips of a train of echoes in seconds, or why there is none."""
+    """Return the RTTs of a probe series in seconds, or an error message."""
     if "error" in answer:
         return str(answer["error"])
     batch = answer["batches"][0]
-    trips = [microseconds / 1e6 for microseconds in batch["rtt_us"] if microseconds is not None]
-    return trips or str(column(batch, "detail")[0])
+    rtts = [microseconds / 1e6 for microseconds in batch["rtt_us"] if microseconds is not None]
+    return rtts or str(column(batch, "detail")[0])
 
 
 def _transfer(cluster: Cluster, source: ProbePod, targets: list[ProbePod]) -> list[tuple[float | None, str]]:
-    """The best rate to every target, or why there is none."""
     if not targets:
         return []
     operations: list[Operation] = [
@@ -174,36 +166,36 @@ def _transfer(cluster: Cluster, source: ProbePod, targets: list[ProbePod]) -> li
         }
         for target in targets
     ]
-    within = timedelta(seconds=len(targets) * (ROUNDS * TRANSFER_SECONDS + 4))
+    timeout = timedelta(seconds=len(targets) * (ROUNDS * TRANSFER_SECONDS + 4))
     try:
-        run = run_agent(cluster, source.namespace, source.name, operations, within=within, control=source.control)
+        run = run_agent(cluster, source.namespace, source.name, operations, within=timeout, control=source.control)
     except ProbeError as error:
         return [(None, str(error))] * len(targets)
     if run.control_failure:
         return [(None, run.control_failure)] * len(targets)
-    return [read_transfer(answer) for answer in run.operations]
+    return [read_transfer(result) for result in run.operations]
 
 
 def read_transfer(answer: dict[str, Any]) -> tuple[float | None, str]:
-    """The best rate in bytes per second, or why there is none."""
+    """Return (bytes per second of the fastest transfer, ""), or (None, error message)."""
     if "error" in answer:
         return None, str(answer["error"])
-    return max(done["bytes"] / done["seconds"] for done in answer["rounds"]), ""
+    return max(transfer["bytes"] / transfer["seconds"] for transfer in answer["rounds"]), ""
 
 
 def compare(source: str, target: str, pods: Measured, nodes: Measured | None) -> RegionPairQuality:
-    """Pods and nodes side by side, by the same kind of echo."""
+    """Combine pod and node measurements, using the RTTs of a protocol that both have."""
     kinds = [kind for kind in ECHOES if kind in pods.echoes and (nodes is None or kind in nodes.echoes)]
-    pod_trips = pods.echoes[kinds[0]] if kinds else []
-    node_trips = nodes.echoes[kinds[0]] if kinds and nodes else []
+    pod_rtts = pods.echoes[kinds[0]] if kinds else []
+    node_rtts = nodes.echoes[kinds[0]] if kinds and nodes else []
     errors = [f"pods: {error}" for error in pods.errors]
-    errors += [f"nodes: {error}" for error in nodes.errors] if nodes else ["no probe runs in the nodes' network"]
+    errors += [f"nodes: {error}" for error in nodes.errors] if nodes else ["no host network probe pod"]
     return RegionPairQuality(
         source_region=source,
         target_region=target,
-        samples=len(pod_trips),
-        pod_rtt=median(pod_trips) if pod_trips else None,
-        node_rtt=median(node_trips) if node_trips else None,
+        samples=len(pod_rtts),
+        pod_rtt=median(pod_rtts) if pod_rtts else None,
+        node_rtt=median(node_rtts) if node_rtts else None,
         pod_throughput=pods.throughput,
         node_throughput=nodes.throughput if nodes else None,
         detail="; ".join(errors),

@@ -1,4 +1,4 @@
-"""Cluster DNS as facts, for a lab of either profile: as planned, to be broken by tests."""
+"""Build healthy DNS facts for either lab profile, and modify them in tests."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ PIECE = "coredns/Corefile"
 
 
 def corefile(lab: LabTopology, region: LabRegion) -> str:
-    """The Corefile of a region as the guides write it."""
+    """Return a Corefile that forwards the zones of the other regions."""
     text = """\
 .:53 {
     errors
@@ -52,24 +52,24 @@ def corefile(lab: LabTopology, region: LabRegion) -> str:
 
 
 def targets_of(lab: LabTopology, region: LabRegion) -> list[tuple[IPv4Address, int]]:
-    """Where other clusters ask a region's DNS."""
+    """Return the upstreams that other clusters use for a region's zone."""
     if lab.plan.services_routed:
         return [(region.plan.dns_address, 53)]
     return [(node.address, region.dns_port) for node in region.nodes]
 
 
 def replicas(lab: LabTopology) -> int:
-    """Database pods in each of its regions."""
+    """Return the number of database pods per region."""
     assert lab.plan.database is not None
     return lab.plan.database.replicas
 
 
 def perfect_dns(lab: LabTopology) -> Dns:
-    """Everything as planned."""
-    answers: list[DnsAnswer] = []
+    """Return DNS facts that meet every requirement."""
+    responses: list[DnsAnswer] = []
     members = [member for region in lab.regions for member in members_of(lab, region)]
     for region in lab.regions:
-        answers += _asked_in(lab, region)
+        responses += _asked_in(lab, region)
     return Dns(
         configurations=tuple(DnsConfiguration(r.name, ((PIECE, corefile(lab, r)),)) for r in lab.regions),
         servers=tuple(
@@ -77,7 +77,7 @@ def perfect_dns(lab: LabTopology) -> Dns:
             for r in lab.regions
             for n in r.nodes[:2]
         ),
-        responses=tuple(answers),
+        responses=tuple(responses),
         members=tuple(members),
         services=tuple(
             service
@@ -96,7 +96,7 @@ def perfect_dns(lab: LabTopology) -> Dns:
 def operator_gets_in(
     lab: LabTopology, at: Callable[[LabNode], IPv4Address] = lambda node: node.public_address
 ) -> Underlay:
-    """The control of what is closed: the operator's SSH."""
+    """Return successful SSH probes from the administrator, the positive control for closed ports."""
     return Underlay(
         outside=tuple(
             OutsideKnock(Stand.OPERATOR, r.name, n.name, str(at(n)), Door.SSH, TCP, 22, OPEN)
@@ -107,7 +107,7 @@ def operator_gets_in(
 
 
 def members_of(lab: LabTopology, region: LabRegion) -> list[DatabaseMember]:
-    """The database pods of a region, which see the join list as they should."""
+    """Return the database pods of a region, each resolving the join list correctly."""
     join = tuple(
         (f"cockroachdb-{number}.cockroachdb.{other.name}", other.nodes[number].block[7])
         for other in lab.regions
@@ -129,82 +129,94 @@ def members_of(lab: LabTopology, region: LabRegion) -> list[DatabaseMember]:
     ]
 
 
-def change(dns: Dns, collection: str, where, **values) -> Dns:
-    """With other values in the items that `where` picks; a test that changes nothing is none."""
+def change(dns: Dns, collection: str, predicate, **values) -> Dns:
+    """Set fields on the items that match the predicate. At least one must match."""
     items = getattr(dns, collection)
-    assert any(where(item) for item in items)
-    return replace(dns, **{collection: tuple(replace(i, **values) if where(i) else i for i in items)})
+    assert any(predicate(item) for item in items)
+    return replace(dns, **{collection: tuple(replace(i, **values) if predicate(i) else i for i in items)})
 
 
 def rewrite(dns: Dns, region: str, edit) -> Dns:
-    """With another Corefile in a region."""
-    found = next(each for each in dns.configurations if each.region == region)
-    ((name, text),) = found.files
+    """Apply `edit` to a region's Corefile."""
+    config = next(each for each in dns.configurations if each.region == region)
+    ((name, text),) = config.files
     assert edit(text) != text
     return change(dns, "configurations", lambda each: each.region == region, files=((name, edit(text)),))
 
 
 def _frontends(lab: LabTopology, region: LabRegion) -> list[DnsEntrance]:
-    found = [
+    frontends = [
         DnsEntrance(region.name, "kube-dns", region.plan.dns_address, 53, protocol, True) for protocol in (UDP, TCP)
     ]
     if not lab.plan.services_routed:
-        found += [
+        frontends += [
             DnsEntrance(region.name, "kube-dns-lb", node.address, region.dns_port, protocol, False)
             for node in region.nodes
             for protocol in (UDP, TCP)
         ]
-    return found
+    return frontends
 
 
 def _asked_in(lab: LabTopology, region: LabRegion) -> list[DnsAnswer]:
     source = Endpoint(region.name, region.nodes[-1].name, "probe", region.nodes[-1].block[20])
-    own = region.plan.dns_address
+    resolver = region.plan.dns_address
 
-    def answer(purpose, name, owner, *, kind="A", protocol=UDP, code="NOERROR", **more) -> DnsAnswer:
+    def response(purpose, name, owner, *, kind="A", protocol=UDP, code="NOERROR", **fields) -> DnsAnswer:
         return DnsAnswer(
-            source, own, region.name, False, purpose, name, kind, protocol, owner, OPEN, code, seconds=0.01, **more
+            source,
+            resolver,
+            region.name,
+            False,
+            purpose,
+            name,
+            kind,
+            protocol,
+            owner,
+            OPEN,
+            code,
+            seconds=0.01,
+            **fields,
         )
 
     local = (region.plan.service_cidr[1],)
-    found = [
-        answer(Purpose.LOCAL, "kubernetes.default.svc.cluster.local", region.name, addresses=local),
-        answer(Purpose.EXTERNAL, "www.example.net", "", addresses=(IPv4Address("198.51.100.10"),)),
+    responses = [
+        response(Purpose.LOCAL, "kubernetes.default.svc.cluster.local", region.name, addresses=local),
+        response(Purpose.EXTERNAL, "www.example.net", "", addresses=(IPv4Address("198.51.100.10"),)),
     ]
     for other in lab.regions:
         zone, pods = f"cockroachdb.{zone_of(lab.plan, other.name)}", members_of(lab, other)
-        everyone = tuple(pod.address for pod in pods)
+        pod_ips = tuple(pod.address for pod in pods)
         hosts = tuple((f"{pod.pod}.{zone}", 26257) for pod in pods)
         public = f"cockroachdb-public.{zone_of(lab.plan, other.name)}"
         names = [
-            *(answer(Purpose.DATABASE_POD, f"{p.pod}.{zone}", other.name, addresses=(p.address,)) for p in pods),
-            answer(Purpose.DATABASE_MEMBERS, zone, other.name, addresses=everyone),
-            answer(
+            *(response(Purpose.DATABASE_POD, f"{p.pod}.{zone}", other.name, addresses=(p.address,)) for p in pods),
+            response(Purpose.DATABASE_MEMBERS, zone, other.name, addresses=pod_ips),
+            response(
                 Purpose.DATABASE_PORTS,
                 f"_grpc._tcp.{zone}",
                 other.name,
                 kind="SRV",
-                addresses=everyone,
+                addresses=pod_ips,
                 targets=hosts,
             ),
-            answer(Purpose.DATABASE_PUBLIC, public, other.name, addresses=(other.plan.service_cidr[99],)),
+            response(Purpose.DATABASE_PUBLIC, public, other.name, addresses=(other.plan.service_cidr[99],)),
         ]
-        found += [*names, *(replace(each, protocol=TCP) for each in names)]
+        responses += [*names, *(replace(each, protocol=TCP) for each in names)]
         if other is region:
             continue
         for protocol in (UDP, TCP):
-            found.append(
-                answer(
+            responses.append(
+                response(
                     Purpose.ABSENT,
-                    f"nobody.{zone_of(lab.plan, other.name)}",
+                    f"absent.{zone_of(lab.plan, other.name)}",
                     other.name,
                     protocol=protocol,
                     code="NXDOMAIN",
                 )
             )
-        found.append(answer(Purpose.PRIVATE, "host.kube-dns.kube-system", other.name, code="NXDOMAIN"))
+        responses.append(response(Purpose.PRIVATE, "host.kube-dns.kube-system", other.name, code="NXDOMAIN"))
         for address, port in targets_of(lab, other):
-            direct = answer(Purpose.ABSENT, "nobody", other.name, code="NXDOMAIN")
+            direct = response(Purpose.ABSENT, "absent", other.name, code="NXDOMAIN")
             direct = replace(direct, server=address, port=port, direct=True, server_region=other.name)
-            found += [direct, replace(direct, protocol=TCP)]
-    return found
+            responses += [direct, replace(direct, protocol=TCP)]
+    return responses

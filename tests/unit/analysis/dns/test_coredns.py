@@ -1,4 +1,4 @@
-"""What a server does with a configuration: who answers which name, and what its plugins object to."""
+"""Test the CoreDNS model: query handling, caching and validation of `forward`."""
 
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -29,16 +29,16 @@ Example.org {
 
 
 STOCK = Path(__file__).parent / "corefiles"
-"""What distributions start with."""
+"""The default Corefiles of Kubernetes distributions."""
 
 
 def read(text):
     return load([("coredns/Corefile", text)])
 
 
-def test_forwards_are_told_by_zone_with_addresses_and_ports_and_without_files():
+def test_lists_ipv4_upstreams_by_zone():
     west = ((IPv4Address("10.2.1.4"), 31941), (IPv4Address("10.2.1.5"), 53), (IPv4Address("10.2.1.6"), 853))
-    assert [(found.zone, found.forward.targets) for found in zone_forwards(read(COREFILE))] == [
+    assert [(result.zone, result.forward.targets) for result in zone_forwards(read(COREFILE))] == [
         (".", ()),
         ("westus.svc.cluster.local", west),
         ("eu.svc.cluster.local", west),
@@ -46,7 +46,7 @@ def test_forwards_are_told_by_zone_with_addresses_and_ports_and_without_files():
     ]
 
 
-def test_a_corefile_without_forwards_has_none():
+def test_corefile_without_forwards():
     assert not list(zone_forwards(read("")))
     assert not list(zone_forwards(read(".:53 {\n    whoami\n}\n")))
 
@@ -64,33 +64,33 @@ def test_a_corefile_without_forwards_has_none():
         ("www.sub.example.org", "example.org", None, True),
     ],
 )
-def test_the_longest_zone_answers_or_sends_on(name, zone, authority, forwarded):
-    found = handling(read(COREFILE), name)
-    assert (found.zone, found.authority and found.authority.name, found.forward is not None) == (
+def test_longest_zone_matches(name, zone, authority, forwarded):
+    result = handling(read(COREFILE), name)
+    assert (result.zone, result.authority and result.authority.name, result.forward is not None) == (
         zone,
         authority,
         forwarded,
     )
 
 
-def test_a_name_that_no_block_holds_is_refused():
+def test_unmatched_name_is_refused():
     assert handling(read("example.org {\n    whoami\n}\n"), "example.net").zone is None
 
 
-def test_another_plugin_in_a_forwarding_block_hides_the_forward():
+def test_hosts_shadows_forward():
     hosts = "west.org {\n    forward . 10.0.0.1\n    hosts /etc/coredns/NodeHosts {\n        ttl 60\n    }\n}\n"
     assert handling(read(hosts), "a.west.org").forward is None
     assert handling(read(hosts.replace("ttl 60", "fallthrough")), "a.west.org").forward is not None
 
 
-def test_templates_answer_what_their_pattern_takes():
+def test_template_serves_matching_names():
     text = '. {\n    template IN A internal.cloud {\n        match "^private[.]"\n    }\n    forward . 10.0.0.1\n}\n'
     assert handling(read(text), "private.internal.cloud").forward is None
     assert handling(read(text), "other.internal.cloud").forward is not None
     assert handling(read(text), "private.elsewhere").forward is not None
 
 
-def test_what_a_forward_leaves_out_is_not_sent_on():
+def test_except_is_not_forwarded():
     text = ". {\n    forward . 10.0.0.1 {\n        except cluster.local\n    }\n}\n"
     assert handling(read(text), "a.cluster.local").forward is None
     assert handling(read(text), "example.net").forward is not None
@@ -115,46 +115,46 @@ def test_what_a_forward_leaves_out_is_not_sent_on():
         ("cache 10 {\n serve_stale 1h verify\n}", 30, 10),
     ],
 )
-def test_a_cache_keeps_answers_for_so_long(lines, ttl, expected):
+def test_cache_lifetime(lines, ttl, expected):
     assert kept_for(read(f". {{\n    {lines}\n}}\n").blocks[0], ttl, "a.west.org") == expected
 
 
 @pytest.mark.parametrize(("distribution", "ttl"), [("k3s", 5), ("kubeadm", 30), ("aks", 30), ("eks", 5)])
-def test_a_stock_cluster_answers_its_own_names_and_asks_outside_for_others(distribution, ttl):
+def test_stock_corefile_forwards_only_external_names(distribution, ttl):
     corefile = read((STOCK / distribution).read_text(encoding="utf-8"))
-    own = handling(corefile, "cockroachdb-0.cockroachdb.eastus.svc.cluster.local")
-    assert (own.authority.name, own.forward) == ("kubernetes", None)
+    local = handling(corefile, "cockroachdb-0.cockroachdb.eastus.svc.cluster.local")
+    assert (local.authority.name, local.forward) == ("kubernetes", None)
     assert own_ttl(corefile, "a.b.svc.cluster.local") == ttl
     assert handling(corefile, "www.example.net").forward
     assert not any(problem.fatal for problem in corefile.problems)
 
 
-def test_a_template_for_other_questions_hides_no_address():
+def test_aaaa_template_ignores_a_queries():
     text = ". {\n    template IN AAAA {\n        rcode NOERROR\n    }\n    forward . 10.0.0.1\n}\n"
     assert handling(read(text), "a.west.org").forward
     assert not handling(read(text.replace("AAAA", "ANY")), "a.west.org").forward
 
 
-def test_the_time_to_live_of_own_names_is_that_of_the_kubernetes_plugin():
+def test_kubernetes_ttl():
     assert own_ttl(read(COREFILE), "a.b.svc.cluster.local") == 5
     assert own_ttl(read(COREFILE.replace("fallthrough", "ttl 30\n fallthrough")), "a.b.svc.cluster.local") == 30
 
 
 @pytest.mark.parametrize(
-    ("line", "words", "fatal"),
+    ("line", "message", "fatal"),
     [
-        ("forward .", "needs a zone and at least one server", True),
-        ("forward . " + " ".join(f"10.0.0.{n}" for n in range(16)), "16 servers; more than 15 are refused", True),
-        ("forward . 10.2.1.4.31941", "'10.2.1.4.31941' is no address", True),
-        ("forward . dns.example.net", "is a name", False),
-        ("forward . 10.0.0.1\n    forward a.org 10.0.0.2", "forward a.org is never reached", False),
+        ("forward .", "needs a zone and at least one upstream", True),
+        ("forward . " + " ".join(f"10.0.0.{n}" for n in range(16)), "16 upstreams; the maximum is 15", True),
+        ("forward . 10.2.1.4.31941", "'10.2.1.4.31941' is not a valid address", True),
+        ("forward . dns.example.net", "is a hostname", False),
+        ("forward . 10.0.0.1\n    forward a.org 10.0.0.2", "forward a.org is shadowed", False),
     ],
 )
-def test_plugins_object_with_the_line(line, words, fatal):
+def test_reports_invalid_forward(line, message, fatal):
     (problem,) = read(f". {{\n    {line}\n}}\n").problems
-    assert words in problem.text
+    assert message in problem.text
     assert problem.fatal is fatal
 
 
-def test_addresses_files_and_substitutions_are_fine():
+def test_accepts_addresses_files_and_variables():
     assert not read(". {\n    forward . /etc/resolv.conf 10.0.0.1:53 tls://10.0.0.2%name fd00::1 {$DNS}\n}\n").problems

@@ -1,4 +1,4 @@
-"""What CoreDNS plugins reject at start-up depends on the release."""
+"""Test the validation of CoreDNS plugin options by release."""
 
 import pytest
 
@@ -30,7 +30,7 @@ from tests.unit.analysis.dns.dns_world import change, perfect_dns, rewrite
         ("log;log", "", ""),
     ],
 )
-def test_a_server_block(lines, tag, error):
+def test_validates_server_block(lines, tag, error):
     errors = load([("coredns/Corefile", f".:53 {{;{lines};}}".replace(";", "\n"))], [parse_version(tag)]).errors
     assert [error in each.text for each in errors] == ([True] if error else [])
 

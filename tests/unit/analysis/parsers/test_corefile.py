@@ -1,4 +1,4 @@
-"""The grammar of a Corefile: what is read, and which line is told to be wrong."""
+"""Test the Corefile parser and its error positions."""
 
 import pytest
 
@@ -34,12 +34,12 @@ def read(text, **others):
 
 
 def told(text, *others):
-    """Line and words of every problem."""
+    """Return (line, message) for every problem."""
     problems = parse([("coredns/Corefile", text), *others]).problems
     return [(problem.position.line, problem.text) for problem in problems]
 
 
-def test_blocks_are_read_with_zones_directives_options_and_lines():
+def test_parses_server_blocks():
     corefile = read(ROOT + WEST)
     assert not corefile.problems
     root, west = corefile.blocks
@@ -66,40 +66,38 @@ def test_blocks_are_read_with_zones_directives_options_and_lines():
         ("2001:db8::/32", [("dns", "8.b.d.0.1.0.0.2.ip6.arpa", 53)]),
     ],
 )
-def test_an_address_is_a_scheme_a_zone_and_a_port(address, expected):
+def test_parses_addresses(address, expected):
     (block,) = read(f"{address} {{\n    whoami\n}}\n").blocks
     assert [(each.scheme, each.zone, each.port) for each in block.addresses] == expected
 
 
-def test_quoted_words_are_words_whatever_is_in_them():
+def test_quoted_text_is_one_token():
     (block,) = read('. {\n    template IN A {\n        answer "{{ .Name }} 60 IN A \\"1\\" }"\n    }\n}\n').blocks
     assert block.first("template").option("answer").arguments == ('{{ .Name }} 60 IN A "1" }',)
 
 
-def test_a_file_of_one_block_may_do_without_braces():
+def test_single_block_without_braces():
     (block,) = read("example.org\n\nwhoami\nlog\n").blocks
     assert block.addresses == (Address("dns", "example.org", 53, Position("coredns/Corefile", 1)),)
     assert [directive.name for directive in block.directives] == ["whoami", "log"]
 
 
-def test_substitutions_stay_as_they_are_written():
+def test_variables_are_not_expanded():
     corefile = read("{$ZONE}:53 {\n    {%PLUGIN%} here\n    forward . {$UPSTREAM}\n}\n")
     assert not corefile.problems
     assert corefile.blocks[0].first("forward").arguments == (".", "{$UPSTREAM}")
 
 
-def test_an_empty_file_says_nothing():
+def test_empty_file():
     assert read("").blocks == () == read("# nothing\n").blocks
 
 
-# --- what is wrong ------------------------------------------------------------------------------------------------
+# Syntax errors
 
 
-def test_the_extra_brace_of_the_guide_is_told_by_its_line_and_the_rest_is_read():
+def test_recovers_from_extra_brace():
     corefile = read(ROOT + WEST + "}\n" + NORTH)
-    assert [str(problem) for problem in corefile.errors] == [
-        "coredns/Corefile:15: a closing brace too many: no block is open here"
-    ]
+    assert [str(problem) for problem in corefile.errors] == ["coredns/Corefile:15: unmatched closing brace"]
     assert [block.zones[0] for block in corefile.blocks] == [
         ".",
         "westus.svc.cluster.local",
@@ -107,111 +105,111 @@ def test_the_extra_brace_of_the_guide_is_told_by_its_line_and_the_rest_is_read()
     ]
 
 
-def test_a_brace_that_closes_a_block_too_early_is_the_culprit_and_not_what_comes_after_it():
+def test_reports_premature_closing_brace():
     text = ".:53 {\n    errors\n    }\n    forward . /etc/resolv.conf\n    cache 30\n}\n" + WEST
     assert told(text) == [
-        (4, "'forward' stands outside of every server block: the brace at coredns/Corefile:3 closes it too early")
+        (4, "'forward' is outside a server block: the brace at coredns/Corefile:3 closes the block too early")
     ]
 
 
-def test_an_unclosed_block_is_told_where_it_opens():
+def test_unclosed_server_block():
     assert told(WEST.removesuffix("}\n") + NORTH) == [
-        (1, "the block that opens here is not closed before the next one, at coredns/Corefile:4")
+        (1, "block is not closed before the server block at coredns/Corefile:4")
     ]
-    assert told(NORTH.removesuffix("}\n")) == [(1, "the block that opens here is never closed")]
+    assert told(NORTH.removesuffix("}\n")) == [(1, "unclosed block")]
 
 
-def test_an_unclosed_block_of_a_directive_is_told_where_it_opens():
+def test_unclosed_directive_block():
     text = ".:53 {\n    kubernetes cluster.local {\n        pods insecure\n}\n" + NORTH
-    assert told(text)[0] == (1, "the block that opens here is not closed before the next one, at coredns/Corefile:5")
+    assert told(text)[0] == (1, "block is not closed before the server block at coredns/Corefile:5")
     text = ".:53 {\n    kubernetes cluster.local {\n        pods insecure\n" + NORTH
     assert [line for line, _ in told(text)] == [1, 2]
 
 
-def test_a_zone_that_is_there_twice_is_told_with_both_lines():
+def test_duplicate_zone():
     assert told(WEST + WEST.replace("westus", "WestUS")) == [
-        (5, "the zone westus.svc.cluster.local:53 has a server block already, at coredns/Corefile:1")
+        (5, "zone westus.svc.cluster.local:53 is already defined at coredns/Corefile:1")
     ]
     assert not told(WEST + WEST.replace(":53", ":1053", 1))
 
 
-def test_an_unknown_directive_is_told_with_the_one_that_was_meant():
+def test_unknown_directive_gets_suggestion():
     assert told(".:53 {\n    forwards . 10.0.0.1\n}\n") == [
         (2, "unknown directive 'forwards', did you mean 'forward'?")
     ]
 
 
 @pytest.mark.parametrize(
-    ("text", "line", "words"),
+    ("text", "line", "message"),
     [
         (".:53 {\n    forward . 10.0.0.1{\n    }\n}\n", 2, "'10.0.0.1{' is part of the word"),
         (".:53 {\n    cache 10}\n", 2, "'10}' is part of the word"),
-        (".:53 {\n    cache 10 }\n", 2, "the closing brace must stand on a line of its own"),
-        (".:53 {\n    health {\n        lameduck 5s }\n}\n", 3, "the closing brace must stand on a line of its own"),
-        (".:53 {\n    errors\n}\nexample.org\n", 4, "'example.org' stands outside of every server block"),
-        ("forward . 10.0.0.1\n", 1, "'forward' stands outside of every server block"),
-        ("{\n    errors\n}\n", 1, "a block without an address"),
-        ("example.org: {\n    errors\n}\n", 1, "a port is expected"),
-        ("example.org:99999 {\n    errors\n}\n", 1, "'99999' is no port"),
-        ("a.org, {\n    errors\n}\n", 1, "another address is expected"),
-        ('. {\n    template IN A {\n        answer "x\n    }\n}\n', 3, "the quote that opens here is never closed"),
-        (". {\n    import\n}\n", 2, "import names neither a snippet nor a file"),
-        (". {\n    import nothing\n}\n", 2, "'nothing' is neither a snippet nor a file that is there"),
+        (".:53 {\n    cache 10 }\n", 2, "the closing brace must be on its own line"),
+        (".:53 {\n    health {\n        lameduck 5s }\n}\n", 3, "the closing brace must be on its own line"),
+        (".:53 {\n    errors\n}\nexample.org\n", 4, "'example.org' is outside a server block"),
+        ("forward . 10.0.0.1\n", 1, "'forward' is outside a server block"),
+        ("{\n    errors\n}\n", 1, "server block without an address"),
+        ("example.org: {\n    errors\n}\n", 1, "expected a port"),
+        ("example.org:99999 {\n    errors\n}\n", 1, "invalid port '99999'"),
+        ("a.org, {\n    errors\n}\n", 1, "expected an address"),
+        ('. {\n    template IN A {\n        answer "x\n    }\n}\n', 3, "unterminated quote"),
+        (". {\n    import\n}\n", 2, "import needs a snippet or file"),
+        (". {\n    import nothing\n}\n", 2, "snippet or file 'nothing' not found"),
         ("(a) {\n    log\n}\n. {\n    import a b\n}\n", 5, "import takes one snippet or file"),
-        ("import custom/*\n", 1, "takes in folders of the mounted ConfigMap too"),
+        ("import custom/*\n", 1, "also matches directories of the ConfigMap volume"),
         ("import custom/*.d*\n", 1, "more than one wildcard"),
     ],
 )
-def test_what_the_server_refuses_is_told_by_its_line(text, line, words):
+def test_reports_error_line(text, line, message):
     errors = read(text).errors
-    assert any(error.position.line == line and words in error.text for error in errors), errors
+    assert any(error.position.line == line and message in error.text for error in errors), errors
 
 
 @pytest.mark.parametrize(
-    ("address", "zone", "words"),
+    ("address", "zone", "message"),
     [
-        ("west.org:53{", "west.org:53{", "'west.org:53{' is taken for a part of the name"),
+        ("west.org:53{", "west.org:53{", "'west.org:53{' is parsed as part of the zone name"),
         ("dsn://west.org {", "dsn://west.org", "unknown scheme 'dsn', did you mean 'dns'?"),
-        ("west.org:dns {", "west.org:dns", "'dns' is no port"),
+        ("west.org:dns {", "west.org:dns", "invalid port 'dns'"),
         ("west.org:53,east.org:53 {", "west.org:53,east.org", "a space must follow a comma"),
     ],
 )
-def test_an_odd_name_is_served_as_it_stands_and_nobody_asks_for_it(address, zone, words):
+def test_malformed_address_is_parsed_as_zone(address, zone, message):
     corefile = read(f"{address}\n    errors\n}}\n")
     (problem,) = corefile.problems
-    assert words in problem.text
+    assert message in problem.text
     assert not problem.fatal
     assert corefile.blocks[0].zones == (zone,)
 
 
-def test_a_last_brace_too_many_is_only_a_remark():
+def test_trailing_brace_is_warning():
     (problem,) = read(ROOT + "}\n").problems
     assert (problem.position.line, problem.fatal) == (11, False)
 
 
-def test_a_comment_may_begin_in_the_midst_of_a_word():
+def test_comment_inside_word():
     corefile = read("a.org {\n    forward . 10.0.0.1#east\n}# end\nb.org {\n    log\n}\n")
     assert not corefile.problems
     assert corefile.blocks[0].first("forward").arguments == (".", "10.0.0.1")
 
 
 @pytest.mark.parametrize("plugin", ["bind 10.0.0.1", "view inside {\n        expr true\n    }"])
-def test_blocks_for_some_askers_may_share_their_zone(plugin):
+def test_bind_and_view_allow_duplicate_zones(plugin):
     assert not read(f".:53 {{\n    {plugin}\n}}\n{ROOT}").problems
 
 
-def test_a_byte_order_mark_is_no_part_of_the_first_name():
+def test_ignores_byte_order_mark():
     assert read("\ufeff" + WEST).blocks[0].zones == ("westus.svc.cluster.local",)
 
 
 @pytest.mark.parametrize("cut", range(0, len(ROOT + WEST + "}\n" + NORTH), 3))
-def test_no_torn_file_is_ever_an_exception(cut):
+def test_truncated_file_does_not_raise(cut):
     text = ROOT + WEST + "}\n" + NORTH
     read(text[:cut])
     read(text[cut:])
 
 
-# --- imports ------------------------------------------------------------------------------------------------------
+# Imports
 
 IMPORTING = """\
 .:53 {
@@ -222,7 +220,7 @@ import custom/*.server
 """
 
 
-def test_imports_bring_in_the_keys_of_the_custom_config_map_in_their_order():
+def test_imports_custom_keys_in_order():
     corefile = parse(
         [
             ("coredns/Corefile", IMPORTING),
@@ -238,7 +236,7 @@ def test_imports_bring_in_the_keys_of_the_custom_config_map_in_their_order():
     assert str(corefile.blocks[2].position) == "coredns-custom/b.server:1"
 
 
-def test_a_mistake_in_an_imported_file_is_told_there():
+def test_error_position_in_imported_file():
     others = (("coredns-custom/a.server", WEST + "}\n"), ("coredns-custom/x.override", "lgo\n"))
     problems = parse([("coredns/Corefile", IMPORTING), *others]).problems
     assert [str(problem.position) for problem in problems] == [
@@ -247,19 +245,19 @@ def test_a_mistake_in_an_imported_file_is_told_there():
     ]
 
 
-def test_an_import_that_matches_nothing_is_only_a_remark():
+def test_unmatched_import_is_warning():
     problems = read(IMPORTING).problems
     assert [(problem.position.line, problem.fatal) for problem in problems] == [(2, False), (5, False)]
 
 
 @pytest.mark.parametrize("pattern", ["../conf.d/*", "/etc/coredns-configs/*.conf", "{$FILE}"])
-def test_an_import_from_elsewhere_is_no_mistake_but_leaves_open_what_is_there(pattern):
+def test_external_import_is_unread(pattern):
     corefile = parse([("coredns/Corefile", f"import {pattern}\n"), ("coredns/NodeHosts", "10.0.0.1 node-1\n")])
     assert not corefile.errors
     assert [position.line for position in corefile.unread] == [1]
 
 
-def test_snippets_are_put_where_they_are_imported():
+def test_expands_snippets():
     corefile = read(
         "(common) {\n    errors\n    cache 10\n}\na.org {\n    import common\n}\nb.org {\n    import common\n}\n"
     )
@@ -269,6 +267,6 @@ def test_snippets_are_put_where_they_are_imported():
     ] * 2
 
 
-def test_a_snippet_that_imports_itself_ends_with_a_remark():
+def test_import_cycle_is_error():
     errors = read("(a) {\n    import a\n}\n. {\n    import a\n}\n").errors
-    assert "go round in a circle" in errors[0].text
+    assert "import cycle" in errors[0].text

@@ -1,4 +1,4 @@
-"""A sample of the pairs of pods leaves out no pair of nodes and overloads nobody."""
+"""Test that a sample of pod pairs covers all node pairs and balances the load."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ NODES = st.lists(st.integers(1, 6), min_size=2, max_size=8)
 
 
 def homes(pods_on: list[int]) -> list[int]:
-    """The node of every pod, the nodes' pods mixed as a listing by name may mix them."""
+    """Return the node of each pod, interleaving the nodes as a pod listing may."""
     return [node for turn in range(max(pods_on)) for node, pods in enumerate(pods_on) if turn < pods]
 
 
 def pairs(targets: tuple[tuple[int, ...], ...]) -> list[tuple[int, int]]:
-    return [(source, target) for source, wanted in enumerate(targets) for target in wanted]
+    return [(source, target) for source, selected in enumerate(targets) for target in selected]
 
 
 @given(NODES, st.integers(0, 800), st.text(max_size=8))
@@ -39,31 +39,31 @@ def test_no_pair_is_probed_twice_and_no_pod_probes_itself(pods_on: list[int], li
 
 
 @given(NODES, st.integers(0, 800), st.text(max_size=8))
-def test_the_pods_of_a_node_share_its_load(pods_on: list[int], limit: int, seed: str) -> None:
+def test_load_is_balanced_within_node(pods_on: list[int], limit: int, seed: str) -> None:
     nodes = homes(pods_on)
     chosen = pairs(choose_pairs(nodes, limit=limit, seed=seed).targets)
     for loads in (Counter(source for source, _ in chosen), Counter(target for _, target in chosen)):
         for node in range(len(pods_on)):
-            own = [loads[pod] for pod, home in enumerate(nodes) if home == node]
-            assert max(own) - min(own) <= 1
-            assert min(own) >= 1
+            node_loads = [loads[pod] for pod, pod_node in enumerate(nodes) if pod_node == node]
+            assert max(node_loads) - min(node_loads) <= 1
+            assert min(node_loads) >= 1
 
 
 @given(NODES, st.integers(0, 800), st.text(max_size=8))
-def test_a_sample_costs_what_the_nodes_cost(pods_on: list[int], limit: int, seed: str) -> None:
+def test_sample_size_is_bounded(pods_on: list[int], limit: int, seed: str) -> None:
     choice = choose_pairs(homes(pods_on), limit=limit, seed=seed)
     peers = len(pods_on) - 1
     assert sum(map(len, choice.targets)) <= max(limit, len(pods_on) * (peers + max(pods_on)))
 
 
 @given(NODES, st.integers(0, 800), st.text(max_size=8))
-def test_a_seed_gives_one_sample(pods_on: list[int], limit: int, seed: str) -> None:
+def test_sample_is_deterministic(pods_on: list[int], limit: int, seed: str) -> None:
     nodes = homes(pods_on)
     assert choose_pairs(nodes, limit=limit, seed=seed) == choose_pairs(nodes, limit=limit, seed=seed)
 
 
 @given(NODES, st.text(max_size=8))
-def test_a_sample_says_what_it_is_of(pods_on: list[int], seed: str) -> None:
+def test_sampling_counts(pods_on: list[int], seed: str) -> None:
     choice = choose_pairs(homes(pods_on), limit=0, seed=seed)
     pods = sum(pods_on)
     assert choice.sampling is not None
@@ -78,13 +78,13 @@ def test_seeds_give_different_samples() -> None:
 
 
 @given(NODES)
-def test_few_pods_all_probe_each_other(pods_on: list[int]) -> None:
+def test_full_matrix_within_limit(pods_on: list[int]) -> None:
     pods = sum(pods_on)
     choice = choose_pairs(homes(pods_on), limit=pods * (pods - 1), seed="")
     assert choice.sampling is None
     assert set(pairs(choice.targets)) == set(permutations(range(pods), 2))
 
 
-def test_neighbours_do_not_all_begin_at_the_same_door() -> None:
+def test_first_targets_are_distinct() -> None:
     first = [targets[0] for targets in choose_pairs(range(30), limit=10_000, seed="").targets]
     assert len(set(first)) == 30

@@ -1,4 +1,4 @@
-"""What the observer of DNS makes of objects, logs and output."""
+"""Test how the DNS observer reads API objects, logs and command output, and builds queries."""
 
 import socket
 from dataclasses import replace
@@ -29,19 +29,19 @@ REFUSED = ["[INFO] Reloading", "[ERROR] Restart failed: Corefile:12 - Error duri
 
 
 @pytest.mark.parametrize(
-    ("lines", "complaints"),
+    ("lines", "error_count"),
     [([], 0), (RELOADED, 0), (REFUSED, 1), (REFUSED * 2, 1), ([*REFUSED, *RELOADED], 0), ([*RELOADED, *REFUSED], 1)],
 )
-def test_a_refused_configuration_counts_until_another_one_is_taken(lines, complaints):
-    assert len(read_complaints(lines)) == complaints
+def test_successful_reload_clears_log_errors(lines, error_count):
+    assert len(read_complaints(lines)) == error_count
 
 
-def test_a_loop_is_complained_of():
+def test_loop_is_log_error():
     assert read_complaints(["[FATAL] plugin/loop: Loop (127.0.0.1:53 -> :53) detected for zone ."])
 
 
 MEMBER = DatabaseMember("eastus", "cockroachdb-0", "eastus", IPv4Address("10.10.0.7"), ready=True)
-SAID = """\
+SCRIPT_OUTPUT = """\
 cockroachdb-0.cockroachdb.eastus.svc.cluster.local
 search eastus.svc.cluster.local svc.cluster.local cluster.local
 nameserver 10.43.0.10
@@ -52,8 +52,8 @@ options ndots:5 timeout:2
 """
 
 
-def test_a_database_pod_is_read_with_its_names_and_its_resolver():
-    member = read_member(MEMBER, SAID.splitlines())
+def test_parses_lookup_output():
+    member = read_member(MEMBER, SCRIPT_OUTPUT.splitlines())
     assert member.full_name == "cockroachdb-0.cockroachdb.eastus.svc.cluster.local"
     assert member.short_names == (
         ("cockroachdb-0.cockroachdb.westus", IPv4Address("10.11.0.5")),
@@ -63,7 +63,7 @@ def test_a_database_pod_is_read_with_its_names_and_its_resolver():
     assert member.ndots == 5
 
 
-def test_a_database_pod_that_says_nothing_has_no_names():
+def test_empty_lookup_output():
     member = read_member(MEMBER, [])
     assert (member.full_name, member.short_names) == ("", ())
 
@@ -74,9 +74,9 @@ def cilium():
 
 
 class Api:
-    """A cluster that lists what a lab starts with."""
+    """A fake cluster that serves the lab's initial objects."""
 
-    log = lately = ""
+    log = recent_log = ""
 
     def __init__(self, lab, region):
         self.region = region.name
@@ -84,21 +84,21 @@ class Api:
 
     def items(self, path, **query):
         kinds = {"pods": "Pod", "services": "Service", "nodes": "Node"}
-        return [found for found in self._objects if found["kind"] == kinds[path.rpartition("/")[2]]]
+        return [item for item in self._objects if item["kind"] == kinds[path.rpartition("/")[2]]]
 
     def get(self, path, **query):
         name = path.rpartition("/")[2]
-        for found in self._objects:
-            if found["kind"] == "ConfigMap" and found["metadata"]["name"] == name:
-                return found
+        for item in self._objects:
+            if item["kind"] == "ConfigMap" and item["metadata"]["name"] == name:
+                return item
         raise ApiError(self.region, f"GET {path}", 404, "not found")
 
     def text(self, path, **query):
-        return self.log if "tailLines" in query else self.lately
+        return self.log if "tailLines" in query else self.recent_log
 
 
 @pytest.mark.parametrize("topology", [aws_calico, azure_cilium])
-def test_a_lab_is_listed_with_all_its_parts(topology):
+def test_lists_dns_objects(topology):
     lab = topology("demo", engine=COCKROACHDB)
     region = lab.regions[0]
     listed = list_dns(Api(lab, region), lab.plan)
@@ -109,19 +109,19 @@ def test_a_lab_is_listed_with_all_its_parts(topology):
         "cockroachdb": True,
         "cockroachdb-public": False,
     }
-    inside = {(e.address, e.port) for e in listed.frontends if e.internal}
-    assert (region.plan.dns_address, 53) in inside
+    cluster_ips = {(e.address, e.port) for e in listed.frontends if e.internal}
+    assert (region.plan.dns_address, 53) in cluster_ips
 
 
-def test_a_text_that_cannot_be_read_counts_as_long_as_servers_go_on_saying_so(cilium):
+def test_parse_failure_counts_only_while_recent(cilium):
     api = Api(cilium, cilium.regions[0])
-    api.log = api.lately = "[WARNING] plugin/reload: Corefile parse failed: Corefile:9 - Unexpected EOF\n"
+    api.log = api.recent_log = "[WARNING] plugin/reload: Corefile parse failed: Corefile:9 - Unexpected EOF\n"
     assert all(server.errors for server in list_dns(api, cilium.plan).servers)
-    api.lately = "[INFO] 10.0.0.1:5 - 7 NOERROR\n"
+    api.recent_log = "[INFO] 10.0.0.1:5 - 7 NOERROR\n"
     assert not any(server.errors for server in list_dns(api, cilium.plan).servers)
 
 
-def test_a_config_map_that_k3s_brought_along_is_known_by_its_owner(cilium):
+def test_detects_k3s_ownership(cilium):
     api = Api(cilium, cilium.regions[0])
     assert list_dns(api, cilium.plan).configuration.reconciler == ""
     config_map = api.get("/api/v1/namespaces/kube-system/configmaps/coredns")
@@ -129,15 +129,15 @@ def test_a_config_map_that_k3s_brought_along_is_known_by_its_owner(cilium):
     assert list_dns(api, cilium.plan).configuration.reconciler == "k3s"
 
 
-def test_ports_of_nodes_are_frontends_with_their_protocols(cilium):
+def test_node_port_frontends(cilium):
     region = cilium.regions[0]
-    found = [e for e in list_dns(Api(cilium, region), cilium.plan).frontends if not e.internal]
-    assert {frontend.address for frontend in found} == {node.address for node in region.nodes}
-    assert {frontend.port for frontend in found} == {region.dns_port}
-    assert {frontend.protocol for frontend in found} == {ProbeProtocol.UDP, ProbeProtocol.TCP}
+    frontends = [e for e in list_dns(Api(cilium, region), cilium.plan).frontends if not e.internal]
+    assert {frontend.address for frontend in frontends} == {node.address for node in region.nodes}
+    assert {frontend.port for frontend in frontends} == {region.dns_port}
+    assert {frontend.protocol for frontend in frontends} == {ProbeProtocol.UDP, ProbeProtocol.TCP}
 
 
-def test_services_that_lead_elsewhere_are_no_frontends(cilium):
+def test_ignores_unrelated_services(cilium):
     services = Api(cilium, cilium.regions[0]).items("/api/v1/services")
     others = [each for each in services if not each["metadata"]["name"].startswith("kube-dns")]
     assert others
@@ -145,7 +145,7 @@ def test_services_that_lead_elsewhere_are_no_frontends(cilium):
 
 
 def behind_a_balancer(lab, **ingress):
-    """Lists a cluster whose DNS others ask by a load balancer."""
+    """List a cluster whose DNS is exposed through a load balancer."""
     api = Api(lab, lab.regions[0])
     (service,) = [each for each in api.items("/api/v1/services") if each["metadata"]["name"] == "kube-dns-lb"]
     service["status"] = {"loadBalancer": {"ingress": [ingress]}}
@@ -153,14 +153,14 @@ def behind_a_balancer(lab, **ingress):
 
 
 @pytest.mark.parametrize("ingress", [{"ip": "127.0.0.1"}, {"hostname": "localhost"}])
-def test_load_balancers_are_frontends_by_address_and_by_name(cilium, ingress):
+def test_load_balancer_frontends(cilium, ingress):
     listed = behind_a_balancer(cilium, **ingress)
-    (found,) = {(str(e.address), e.port) for e in listed.frontends if e.balancer}
-    assert found == ("127.0.0.1", 53)
+    (frontends,) = {(str(e.address), e.port) for e in listed.frontends if e.balancer}
+    assert frontends == ("127.0.0.1", 53)
     assert not listed.gaps
 
 
-def test_a_load_balancer_whose_name_does_not_resolve_is_a_gap(cilium, monkeypatch):
+def test_unresolved_load_balancer_is_gap(cilium, monkeypatch):
     def refuse(*_):
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
@@ -184,47 +184,47 @@ def test_the_headless_service_publishes_unready_pods(cilium):
     assert service.ports == (("grpc", 26257), ("http", 8080))
 
 
-def test_every_name_is_asked_for_and_every_target_itself(cilium):
+def test_queries_cover_all_names_and_upstreams(cilium):
     listed = {region.name: list_dns(Api(cilium, region), cilium.plan) for region in cilium.regions}
-    questions = list(questions_of(cilium.plan, "eastus", listed, databases=True))
+    queries = list(questions_of(cilium.plan, "eastus", listed, databases=True))
     for protocol in ProbeProtocol.UDP, ProbeProtocol.TCP:
-        asked = [each.name for each in questions if each.protocol is protocol and "database" in each.purpose.value]
-        assert len(asked) == len(set(asked)) == 3 * (3 + 3)
-        assert "cockroachdb-public.westus.svc.cluster.local" in asked
-    targets = {(question.server, question.port) for question in questions if question.direct}
+        names = [each.name for each in queries if each.protocol is protocol and "database" in each.purpose.value]
+        assert len(names) == len(set(names)) == 3 * (3 + 3)
+        assert "cockroachdb-public.westus.svc.cluster.local" in names
+    targets = {(query.server, query.port) for query in queries if query.direct}
     assert targets == {(node.address, r.dns_port) for r in cilium.regions[1:] for node in r.nodes}
-    absent = [question.name for question in questions if question.purpose is Purpose.ABSENT and not question.direct]
+    absent = [query.name for query in queries if query.purpose is Purpose.ABSENT and not query.direct]
     assert len(absent) == len(set(absent)) == 4
     without = list(questions_of(cilium.plan, "eastus", listed, databases=False))
-    assert not any(question.purpose.value.startswith("database") for question in without)
+    assert not any(query.purpose.value.startswith("database") for query in without)
 
 
 @pytest.mark.parametrize(
-    ("told", "asked_again"),
+    ("first_result", "retried"),
     [(("NXDOMAIN", 0.1), False), (("NXDOMAIN", 1.2), True), (("SERVFAIL", 0.1), True), (("", 3.0), False)],
-    ids=["in-time", "late", "failed", "silence"],
+    ids=["in-time", "late", "failed", "timeout"],
 )
-def test_what_a_server_failed_to_tell_in_time_is_asked_again_under_a_new_name(cilium, told, asked_again):
+def test_retries_late_or_failed_query_with_new_name(cilium, first_result, retried):
     listed = {region.name: list_dns(Api(cilium, region), cilium.plan) for region in cilium.regions}
-    asked = []
+    names = []
 
-    def ask(questions):
-        code, seconds = ("NXDOMAIN", 0.1) if asked else told
-        asked.extend(question.name for question in questions if question.purpose is Purpose.ABSENT)
-        return [SimpleNamespace(code=code, seconds=seconds) for _ in questions]
+    def send(queries):
+        code, seconds = ("NXDOMAIN", 0.1) if names else first_result
+        names.extend(query.name for query in queries if query.purpose is Purpose.ABSENT)
+        return [SimpleNamespace(code=code, seconds=seconds) for _ in queries]
 
-    answers = ask_patiently(ask, lambda: list(questions_of(cilium.plan, "eastus", listed, databases=False)), 1.0)
-    assert (answers[-1].code, answers[-1].seconds) == (("NXDOMAIN", 0.1) if asked_again else told)
-    assert len(set(asked)) == (12 if asked_again else 6)
+    responses = ask_patiently(send, lambda: list(questions_of(cilium.plan, "eastus", listed, databases=False)), 1.0)
+    assert (responses[-1].code, responses[-1].seconds) == (("NXDOMAIN", 0.1) if retried else first_result)
+    assert len(set(names)) == (12 if retried else 6)
 
 
-def test_without_the_clouds_word_the_clusters_tell_what_the_internet_could_ask(cilium):
+def test_public_addresses_fall_back_to_node_objects(cilium):
     east, west, north = (list_dns(Api(cilium, region), cilium.plan) for region in cilium.regions)
-    told = Networks((), gaps=tuple(Gap(region.name, "network", "attach") for region in cilium.regions))
+    networks = Networks((), gaps=tuple(Gap(region.name, "network", "attach") for region in cilium.regions))
     public = IPv4Address("198.51.100.7")
     first, *others = east.nodes
     east = replace(east, nodes=(replace(first, external_ip=public), *others))
-    targets, gaps = outside_targets(told, {"eastus": east, "westus": west, "northeurope": north})
+    targets, gaps = outside_targets(networks, {"eastus": east, "westus": west, "northeurope": north})
     assert targets == [("eastus", public, 53), ("eastus", public, cilium.regions[0].dns_port)]
     assert [(gap.region, gap.parts) for gap in gaps] == [("westus", ("outside",)), ("northeurope", ("outside",))]
 

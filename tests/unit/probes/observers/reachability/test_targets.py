@@ -1,4 +1,4 @@
-"""Whom a probe knocks at."""
+"""Test the selection of probe targets for the connectivity matrix."""
 
 from __future__ import annotations
 
@@ -24,16 +24,16 @@ def pairs(limit: int, *, on_host: bool) -> set[tuple[int, int]]:
 
 
 def kind(*, on_host: bool) -> list[int]:
-    return [place for place, probe in enumerate(PROBES) if probe.on_host == on_host]
+    return [index for index, probe in enumerate(PROBES) if probe.on_host == on_host]
 
 
-def test_all_pairs_of_few_pods_and_of_hosts() -> None:
+def test_full_matrix_within_limit() -> None:
     assert choose_targets(PROBES, PODS * (PODS - 1), "run")[1] is None
     for on_host in (False, True):
         assert pairs(PODS * (PODS - 1), on_host=on_host) == set(permutations(kind(on_host=on_host), 2))
 
 
-def test_a_sample_of_many_pods_and_all_pairs_of_hosts() -> None:
+def test_samples_pods_but_not_hosts() -> None:
     _targets, sampling = choose_targets(PROBES, 24, "run")
     assert sampling is not None
     assert (sampling.pod_pairs, sampling.all_pod_pairs) == (24, PODS * (PODS - 1))
@@ -41,7 +41,7 @@ def test_a_sample_of_many_pods_and_all_pairs_of_hosts() -> None:
     assert pairs(24, on_host=True) == set(permutations(kind(on_host=True), 2))
 
 
-def test_nodes_of_one_name_in_two_regions_are_two() -> None:
+def test_node_names_are_scoped_by_region() -> None:
     ends = {
         (PROBES[source].region, PROBES[source].node, PROBES[target].region, PROBES[target].node)
         for source, target in pairs(1, on_host=False)
@@ -49,6 +49,6 @@ def test_nodes_of_one_name_in_two_regions_are_two() -> None:
     assert len(ends) == 4 * 3
 
 
-def test_no_pod_knocks_at_a_host() -> None:
+def test_pods_do_not_probe_hosts() -> None:
     targets, _sampling = choose_targets(PROBES, 24, "run")
     assert all(PROBES[source].on_host == PROBES[t].on_host for source, chosen in targets.items() for t in chosen)
