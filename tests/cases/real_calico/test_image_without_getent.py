@@ -14,9 +14,9 @@ from probes.observers.dns.resolution import MEMBER_SCRIPT, read_member
 @pytest.mark.parametrize(
     ("getent", "outcome", "reason"),
     [
-        (None, "inconclusive", "no program getent"),
+        (None, "inconclusive", "getent is not installed"),
         ("echo 'Unknown database: ahostsv4'; exit 1", "inconclusive", "exit code 1"),
-        ("exit 2", "violated", "leads to nothing"),
+        ("exit 2", "violated", "does not resolve"),
         ("echo 192.168.0.9 STREAM $2; echo 192.168.0.9 DGRAM", "met", ""),
     ],
 )

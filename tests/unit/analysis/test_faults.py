@@ -633,19 +633,19 @@ PODS = [
         "one direction between regions dropped",
         lambda w: lose(w, on_pods(lambda s, t, p: s.region == EAST and t.region == OHIO)),
         (*CROSSING, "NET-POD-005"),
-        ("all 4 pods of us-east-1 -> all 4 pods of us-east-2", "16 x no answer", "one way only"),
+        ("all 4 pods of us-east-1 -> all 4 pods of us-east-2", "16 x no answer", "the reverse direction works"),
     ),
     Fault(
         "region cut off",
         lambda w: lose(w, on_pods(lambda s, t, p: (s.region == WEST) != (t.region == WEST))),
         (*CROSSING, "NET-POD-005"),
-        ("us-west-1", "their nodes reach each other"),
+        ("us-west-1", "node-to-node probes succeed"),
     ),
     Fault(
         "underlay between regions cut",
         lambda w: lose(w, lambda s, t, p: {s.region, t.region} == {EAST, OHIO}),
         (*CROSSING, "NET-POD-005"),
-        ("us-east-1", "us-east-2", "the nodes do not reach each other either"),
+        ("us-east-1", "us-east-2", "node-to-node probes also fail"),
     ),
     Fault(
         "one pair of nodes dropped",
@@ -660,7 +660,7 @@ PODS = [
             on_pods(lambda s, t, p: p.protocol is ProbeProtocol.UDP and {s.region, t.region} == {EAST, WEST}),
         ),
         ("NET-POD-003",),
-        ("us-east-1", "us-west-1", "ICMP and TCP between the same pods works: a packet filter, not a route"),
+        ("us-east-1", "us-west-1", "the same pods connect over ICMP and TCP, which indicates a packet filter"),
     ),
     Fault(
         "TCP refused",
@@ -707,7 +707,7 @@ PODS = [
             ),
         ),
         ("NET-POD-004",),
-        ("pod on us-east-1-node-2 (192.168.0.130) -> us-east-2", "its node's address"),
+        ("pod on us-east-1-node-2 (192.168.0.130) -> us-east-2", "SNAT to its node IP"),
     ),
     Fault(
         "gateway on the way",
@@ -742,13 +742,13 @@ PODS = [
         "pod address seen outside",
         lambda w: w.edit("paths", "egress", lambda p: replace(p, seen_source=p.source.address)),
         ("NET-POD-009",),
-        ("seen under the pod address 192.168.0.66", "natOutgoing"),
+        ("no SNAT: the source address is the pod IP 192.168.0.66", "natOutgoing"),
     ),
     Fault(
         "another node's address seen outside",
         lambda w: w.edit("paths", "egress", lambda p: replace(p, seen_source=address("10.0.1.77"))),
         ("NET-POD-009",),
-        ("seen as 10.0.1.77",),
+        ("SNAT to 10.0.1.77",),
     ),
     Fault(
         "slow pods",
@@ -756,7 +756,7 @@ PODS = [
             "performance", "pairs", lambda p: replace(p, pod_rtt=0.0101), where(source_region=EAST, target_region=WEST)
         ),
         ("NET-POD-012",),
-        ("us-east-1 -> us-west-1", "10.10 ms between pods", "9.70 ms above"),
+        ("us-east-1 -> us-west-1", "pod RTT 10.10 ms", "overhead 9.70 ms"),
     ),
     Fault(
         "throttled pods",

@@ -544,7 +544,7 @@ def test_who_refuses_a_packet_is_told():
 def test_quality_without_host_probes_says_so():
     pair = compare("a", "b", Measured({"tcp": [0.02, 0.03, 0.04]}, 1e6, []), None)
     assert (pair.pod_rtt, pair.node_rtt, pair.samples) == (0.03, None, 3)
-    assert "no probe runs in the nodes' network" in pair.detail
+    assert "no host network probe pod" in pair.detail
 
 
 def test_pods_and_nodes_are_compared_by_the_same_kind_of_echo():
