@@ -1,1 +1,1 @@
-"""Bringing environments up, attaching to them, breaking them on purpose, and taking them down."""
+"""Provision, attach to and tear down multi-region environments, and inject outages into them."""

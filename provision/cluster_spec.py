@@ -42,7 +42,7 @@ class Host:
 
 
 class Distribution(str, Enum):
-    """What installs Kubernetes. Neither installs a CNI: that is an add-on."""
+    """The Kubernetes distribution. Neither installs a CNI, which is an add-on."""
 
     KUBEADM = "kubeadm"
     """containerd and kubeadm. The first host is the control plane, the others are workers."""
@@ -81,11 +81,11 @@ class ClusterSpec:
     api_server: str | None = None
 
     def node_cidr(self, index: int) -> IPv4Network:
-        """The `spec.podCIDR` of `hosts[index]`. Raises IndexError if `pod_cidr` is too small."""
+        """Return the `spec.podCIDR` of `hosts[index]`. Raises IndexError if `pod_cidr` is too small."""
         return IPv4Network((self.pod_cidr[index << (32 - self.node_prefix)], self.node_prefix))
 
     def labels(self, host: Host) -> dict[str, str]:
-        """The topology labels of the host's Node."""
+        """Return the topology labels of the host's Node."""
         zone = {"topology.kubernetes.io/zone": host.zone} if host.zone else {}
         return {"topology.kubernetes.io/region": self.name, **zone}
 

@@ -35,7 +35,7 @@ def connected(handle: ClusterHandle, error_type: type[ProvisionError] = Unreacha
 
 
 def _explain(error: ApiError, handle: ClusterHandle) -> tuple[str, str, str]:
-    """Summary, likely cause and remedy."""
+    """Return the summary, likely cause and remedy."""
     if isinstance(error, ApiTlsError):
         return (
             "the API server's certificate cannot be trusted",
@@ -44,8 +44,8 @@ def _explain(error: ApiError, handle: ClusterHandle) -> tuple[str, str, str]:
         )
     return {
         0: (
-            "the API server does not answer",
-            "the address is wrong, a firewall, a proxy or a missing VPN is in the way, or the server is down",
+            "the API server is unreachable",
+            "a wrong address, a firewall, a proxy, a missing VPN, or a stopped server",
             f"compare with KUBECONFIG={handle.kubeconfig} kubectl --context {handle.context} version",
         ),
         HTTPStatus.UNAUTHORIZED: (
@@ -58,4 +58,4 @@ def _explain(error: ApiError, handle: ClusterHandle) -> tuple[str, str, str]:
             "",
             "apply the output of `meshproof rbac FILE` (for outages, with --disruption) and use its ServiceAccount",
         ),
-    }.get(error.status, ("the API server answers with an error", "", ""))
+    }.get(error.status, ("the API server returned an error", "", ""))

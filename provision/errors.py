@@ -1,4 +1,4 @@
-"""Errors of provisioning, told so that the reader knows what to do next."""
+"""User-facing provisioning errors with location, expected and observed values, cause and remedy."""
 
 from __future__ import annotations
 
@@ -9,22 +9,17 @@ from kube.redaction import redact
 
 
 class ProvisionError(Exception):
-    """An environment could not be understood, brought up, reached or taken down.
+    """An environment could not be parsed, provisioned, reached or torn down.
 
-    The command line and the pytest plugin print `str(error)` and nothing else: a user's mistake never shows a
-    traceback.
+    The CLI and the pytest plugin print `str(error)` without a traceback.
 
     Attributes:
-        what: what went wrong, in one sentence without a full stop.
-        where: the place: a file and line, a cluster, a command.
-        expected: what should have been there.
-        observed: what was there instead.
-        cause: the likely cause.
-        remedy: what the reader should do.
+        what: a one-sentence summary without a full stop.
+        where: a file and line, a cluster or a command.
     """
 
     exit_code: ClassVar[int] = 4
-    """What the process exits with, like pytest's own "wrong usage"."""
+    """The same as pytest's usage error."""
 
     def __init__(
         self,
@@ -45,7 +40,7 @@ class ProvisionError(Exception):
         self.remedy = remedy
 
     def __str__(self) -> str:
-        """The whole story on as few lines as it needs, labels aligned."""
+        """Format the summary and the non-empty details, with secrets redacted."""
         labelled = (
             ("expected", self.expected),
             ("observed", self.observed),
@@ -57,20 +52,20 @@ class ProvisionError(Exception):
 
 
 class EnvironmentSpecError(ProvisionError):
-    """What was given to ``--env`` names neither a file nor a lab profile."""
+    """The value of `--env` is neither a file nor a lab profile."""
 
 
 class UnreachableError(ProvisionError):
-    """An environment is described well, but a part of it does not answer, or not to us."""
+    """Part of a valid environment is unreachable or denies access."""
 
 
 class CompoundError(ProvisionError):
-    """More than one thing is wrong at once; each is told in full."""
+    """Several errors that are reported together."""
 
     def __init__(self, what: str, errors: Sequence[ProvisionError]) -> None:
         super().__init__(what)
         self.errors = tuple(errors)
 
     def __str__(self) -> str:
-        """The headline, then every error."""
+        """Format the summary, then every error."""
         return "\n".join([self.what, *(str(error) for error in self.errors)])

@@ -14,12 +14,12 @@ _MODULES = {"aws": ("boto3",), "capture": ("scapy",), "lab": ("aiohttp", "asyncs
 
 
 def has_extra(extra: str) -> bool:
-    """Whether the extra's packages are installed. Imports none of them."""
+    """Return whether the extra's packages are installed. Imports none of them."""
     return all(map(find_spec, _MODULES[extra]))
 
 
 def missing_extra(extra: str) -> ProvisionError:
-    """The error for a feature whose extra is not installed."""
+    """Return the error for a feature whose extra is not installed."""
     return ProvisionError(
         f"the extra meshproof[{extra}] is needed and not installed",
         remedy=f"in a clone of meshproof, run: pip install '.[{extra}]'",
@@ -33,7 +33,7 @@ def require_extra(extra: str) -> None:
 
 
 def extras_for(environment: Environment) -> list[str]:
-    """The extras that a complete run on this environment uses."""
+    """Return the extras that a complete run on this environment uses."""
     provider, outages = environment.provider.kind, environment.outages.cloud
     used = {
         "aws": "aws" in (provider, environment.underlay.cloud_facts) or (outages and outages.account),

@@ -18,25 +18,25 @@ CNI_GROUPS = {Cni.CALICO_BGP: "crd.projectcalico.org/v1", Cni.CILIUM_CLUSTERMESH
 FOLLOWED = tuple(
     f"/apis/{group}/remoteclusterconfigurations" for group in ("projectcalico.org/v3", "crd.projectcalico.org/v1")
 )
-"""Where Calico Enterprise keeps which clusters one follows. Open-source Calico does not know the kind."""
+"""Served by Calico Enterprise only."""
 
 _ERROR_STATUSES = range(300, 600)
 
 
 def identify(handles: Iterable[ClusterHandle], cni: Cni) -> dict[str, str]:
-    """The identity of every cluster, by region: all are asked at once.
+    """Return the UID of each region's kube-system namespace, which is constant for a cluster's lifetime.
 
     Raises:
-        ProvisionError: one or more do not answer, or not as they must.
+        ProvisionError: a cluster is unreachable, denies access or lacks the CNI's API group.
     """
     identities: dict[str, str] = {}
     errors: list[ProvisionError] = []
     handles = tuple(handles)
     with ThreadPoolExecutor(max_workers=len(handles)) as pool:
-        answers = [(handle, pool.submit(_identity, handle, cni)) for handle in handles]
-    for handle, answer in answers:
+        futures = [(handle, pool.submit(_identity, handle, cni)) for handle in handles]
+    for handle, future in futures:
         try:
-            identities[handle.region] = answer.result()
+            identities[handle.region] = future.result()
         except ProvisionError as error:
             errors.append(error)
     if len(errors) == 1:
@@ -47,30 +47,22 @@ def identify(handles: Iterable[ClusterHandle], cni: Cni) -> dict[str, str]:
 
 
 def refuse_one_cluster_twice(handles: Iterable[ClusterHandle], identities: Mapping[str, str]) -> None:
-    """Two contexts may reach one cluster by different addresses; its identity tells.
-
-    Raises:
-        ProvisionError: two regions are the same cluster.
-    """
+    """Raise `ProvisionError` if two contexts reach the same cluster, possibly at different addresses."""
     first: dict[str, ClusterHandle] = {}
     for handle in handles:
         other = first.setdefault(identities[handle.region], handle)
         if other is not handle:
             raise ProvisionError(
-                f"regions {other.region} and {handle.region} are one and the same cluster",
+                f"regions {other.region} and {handle.region} are the same cluster",
                 where=f"contexts {other.context} and {handle.context}",
-                expected="a cluster of its own behind each region's context",
+                expected="a separate cluster behind each region's context",
                 observed=f"both have the kube-system namespace {identities[handle.region]}",
                 remedy="correct context (or kubeconfig) of one of the two regions in the environment file",
             )
 
 
 def follow_each_other(handles: Iterable[ClusterHandle]) -> bool:
-    """Whether any of these Calico clusters was told to follow another.
-
-    Raises:
-        ProvisionError: a cluster does not answer.
-    """
+    """Return whether any cluster has a RemoteClusterConfiguration. Raises `ProvisionError` if one is unreachable."""
     handles = tuple(handles)
     with ThreadPoolExecutor(max_workers=len(handles)) as pool:
         return any(pool.map(_follows_others, handles))
@@ -87,7 +79,7 @@ def _follows_others(handle: ClusterHandle) -> bool:
 
 
 def server_versions(handles: Iterable[ClusterHandle]) -> dict[str, str]:
-    """The version that each region's API server gives ("v1.31.4+k3s1"); "unknown" where it gives none."""
+    """Return each region's API server version ("v1.31.4+k3s1"), or "unknown"."""
     handles = tuple(handles)
     with ThreadPoolExecutor(max_workers=len(handles)) as pool:
         return dict(zip((handle.region for handle in handles), pool.map(_version, handles), strict=True))
@@ -100,11 +92,7 @@ def _version(handle: ClusterHandle) -> str:
 
 
 def node_addresses(handle: ClusterHandle) -> list[tuple[str, IPv4Address]]:
-    """Name and InternalIP of every node of the cluster.
-
-    Raises:
-        ProvisionError: the cluster does not tell.
-    """
+    """Return the name and IPv4 InternalIP of every node. Raises `ProvisionError` if nodes cannot be listed."""
     with connected(handle) as cluster:
         nodes = cluster.items("/api/v1/nodes")
     return [
@@ -116,7 +104,6 @@ def node_addresses(handle: ClusterHandle) -> list[tuple[str, IPv4Address]]:
 
 
 def _identity(handle: ClusterHandle, cni: Cni) -> str:
-    """The UID of the cluster's kube-system namespace, which is made once in the cluster's life."""
     with connected(handle) as cluster:
         namespace = cluster.get("/api/v1/namespaces/kube-system")
         try:
@@ -129,7 +116,7 @@ def _identity(handle: ClusterHandle, cni: Cni) -> str:
         return str(namespace["metadata"]["uid"])
     except (KeyError, TypeError):
         raise UnreachableError(
-            "the server is no Kubernetes API server",
+            "the server is not a Kubernetes API server",
             where=cluster.description,
             expected="the namespace kube-system",
             observed=str(namespace),
@@ -141,7 +128,7 @@ def _wrong_cni(handle: ClusterHandle, cni: Cni) -> ProvisionError:
     return ProvisionError(
         f"the cluster has no {cni.value.partition('-')[0].capitalize()}",
         where=f"{handle.region} (context {handle.context})",
-        expected=f"the kinds of {CNI_GROUPS[cni]}, as cni.kind is {cni.value}",
+        expected=f"API group {CNI_GROUPS[cni]}, as cni.kind is {cni.value}",
         observed="404 Not Found",
         remedy="correct cni.kind in the environment file, or the region's context",
     )

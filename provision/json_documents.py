@@ -1,4 +1,4 @@
-"""Several JSON documents in one text, as programs write them that are called one after the other."""
+"""Parse concatenated JSON documents, such as the output of several commands."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import Any
 
 
 def json_documents(text: str) -> Iterator[Any]:
-    """One document after the other. Raises ValueError at what is none."""
-    decoder, place = json.JSONDecoder(), 0
-    while rest := len(text[place:].lstrip()):
-        document, place = decoder.raw_decode(text, len(text) - rest)
+    """Yield each document. Raises `ValueError` on invalid JSON."""
+    decoder, offset = json.JSONDecoder(), 0
+    while rest := len(text[offset:].lstrip()):
+        document, offset = decoder.raw_decode(text, len(text) - rest)
         yield document

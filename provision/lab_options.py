@@ -15,10 +15,10 @@ IMAGES_VARIABLE = "MESHPROOF_IMAGES"
 
 
 class Timers(str, Enum):
-    """Which BGP timers the lab's nodes run with.
+    """The BGP timers of the lab's nodes.
 
-    FAST: hold 3 s, graceful restart 5 s: a lost peer is noticed in under 3 s, and one that starts anew is waited for.
-    CALICO: as Calico renders them: hold 240 s (BIRD's default), graceful restart 120 s.
+    FAST: hold time 3 s, graceful restart 5 s.
+    CALICO: Calico's defaults: hold time 240 s, graceful restart 120 s.
     """
 
     FAST = "fast"
@@ -26,11 +26,10 @@ class Timers(str, Enum):
 
 
 class PolicyPeers(str, Enum):
-    """By what Calico's policy knows the pods of other clusters."""
+    """How Calico policy selects the pods of other clusters."""
 
     FEDERATION = "federation"
-    """Each by its own labels, read from its cluster (Calico Enterprise, Calico Cloud)."""
+    """By pod labels, with federated endpoint identity (Calico Enterprise, Calico Cloud)."""
 
     NETWORK_SETS = "network-sets"
-    """All of a cluster's pod range by the labels of one set (open-source Calico): a stranger there passes for one of
-    the database's."""
+    """By one labelled network set per pod CIDR (open-source Calico), which also matches unauthorized remote pods."""

@@ -62,7 +62,7 @@ class Pipeline:
         self.infrastructure = self._infrastructure()
 
     def resources(self) -> list[Resource]:
-        """What exists under this environment's name, of any run."""
+        """List the resources tagged with this environment's name, of any run."""
         run = self.state.read_run()
         if run and run.location != self._location():
             raise ProvisionError(
@@ -82,16 +82,16 @@ class Pipeline:
         if until == ADDONS:
             check_addons(self.environment)
             check_node_counts(self.environment)
-        run, found = self.state.read_run(), self.resources()
-        if others := {each.run for each in found} - {run.id if run else ""}:
+        run, existing = self.state.read_run(), self.resources()
+        if others := {each.run for each in existing} - {run.id if run else ""}:
             raise ProvisionError(
                 f"this environment exists (run {', '.join(sorted(others))}), but its keys are not in {self.state.path}",
                 where=self.environment.name,
                 cause="it was provisioned from another machine",
                 remedy="copy that directory from there, use another name, or run `meshproof down FILE`",
             )
-        if run and found:
-            self._require_resumable(run, found)
+        if run and existing:
+            self._require_resumable(run, existing)
             return self.state.write_run(replace(run, keep=run.keep or keep))
         self._preflight()
         self.state.clear()
@@ -117,26 +117,26 @@ class Pipeline:
         self.state.write_run(replace(run, ready=True))
 
     def down(self, only: Run | None = None) -> list[Resource]:
-        """Delete one run, or everything under this environment's name, then the local state. Returns what was found."""
-        found = [each for each in self.resources() if only is None or each.run == only.id]
+        """Delete one run, or all runs of this environment, then the local state. Return the deleted resources."""
+        existing = [each for each in self.resources() if only is None or each.run == only.id]
         if run := self.state.read_run():
             self.state.write_run(replace(run, ready=False))
-        self._delete(found)
+        self._delete(existing)
         self.state.clear()
-        return found
+        return existing
 
     def reap(self, now: datetime, *, dry_run: bool = False) -> list[Resource]:
         """Delete the runs, of any environment, whose resources have all expired, and return those resources."""
         _require_tools(self.infrastructure.tools)
-        found = self.infrastructure.resources()
-        current = {each.run for each in found if not each.expired(now)}
-        expired = [each for each in found if each.run not in current]
+        existing = self.infrastructure.resources()
+        current = {each.run for each in existing if not each.expired(now)}
+        expired = [each for each in existing if each.run not in current]
         if not dry_run:
             self._delete(expired)
         return expired
 
     def attached(self) -> Environment:
-        """The environment as the attach provider takes it once it is up. `state.read_nodes` replaces section `ssh`."""
+        """Return the environment to attach to once it is provisioned. `state.read_nodes` replaces its `ssh` section."""
         environment, settings = with_database_access(self.environment, self.state.path), self.settings
         regions = (r.model_copy(update={"kubeconfig": self.state.kubeconfig(r.name)}) for r in environment.regions)
         update: dict[str, object] = {"provider": AttachSettings(), "regions": tuple(regions), "ssh": None}
@@ -172,10 +172,10 @@ class Pipeline:
                 validate(cluster)
         self.infrastructure.preflight()
 
-    def _require_resumable(self, run: Run, found: list[Resource]) -> None:
+    def _require_resumable(self, run: Run, existing: list[Resource]) -> None:
         if run.layout != self._layout():
             problem = "CIDRs, node counts, CNI and Kubernetes version cannot change while the environment exists"
-        elif all(each.expired(datetime.now(UTC)) for each in found):
+        elif all(each.expired(datetime.now(UTC)) for each in existing):
             problem = f"the environment expired at {run.expires}, and `reap` may delete it at any time"
         else:
             return

@@ -31,7 +31,7 @@ class KeyPair:
 
 
 class Authority:
-    """A certificate authority in a folder; its key lives only as long as this object, unless it is asked to be kept."""
+    """A CA that writes to a directory. Its private key stays in memory unless `write_key` is called."""
 
     def __init__(self, name: str, folder: Path) -> None:
         self._folder = folder
@@ -48,7 +48,7 @@ class Authority:
         write_secret(self.certificate_file, certificate.public_bytes(serialization.Encoding.PEM))
 
     def write_key(self) -> Path:
-        """Keep the authority's own key, for clusters that are meant to hold it; mode 0600."""
+        """Write the CA's private key with mode 0600 and return its path."""
         path = self._folder / "ca-key.pem"
         write_secret(path, _private_pem(self._key))
         return path
@@ -63,7 +63,7 @@ class Authority:
         organization: str = "",
         folder: Path | None = None,
     ) -> KeyPair:
-        """Sign a certificate for `name`, and write it and its key into the authority's folder, or another."""
+        """Issue a certificate with CN `name` and the given SANs into `folder`, by default the CA's directory."""
         key = ec.generate_private_key(ec.SECP256R1())
         subject = [x509.NameAttribute(NameOID.COMMON_NAME, name)]
         if organization:
@@ -74,11 +74,11 @@ class Authority:
             .add_extension(_key_usage(signs_certificates=False), critical=True)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         )
-        alternatives = [*map(x509.DNSName, names), *map(x509.IPAddress, addresses)]
-        if alternatives:
-            builder = builder.add_extension(x509.SubjectAlternativeName(alternatives), critical=False)
-        home = folder or self._folder
-        pair = KeyPair(home / f"{name}.pem", home / f"{name}-key.pem")
+        sans = [*map(x509.DNSName, names), *map(x509.IPAddress, addresses)]
+        if sans:
+            builder = builder.add_extension(x509.SubjectAlternativeName(sans), critical=False)
+        directory = folder or self._folder
+        pair = KeyPair(directory / f"{name}.pem", directory / f"{name}-key.pem")
         certificate = builder.sign(self._key, hashes.SHA256())
         write_secret(pair.certificate, certificate.public_bytes(serialization.Encoding.PEM))
         write_secret(pair.key, _private_pem(key))
@@ -100,7 +100,7 @@ class Authority:
 
 
 def node_names(plan: DatabasePlan, region: str) -> tuple[str, ...]:
-    """The DNS names of a region's node certificate; with 127.0.0.1 they are the eight that guides give it."""
+    """Return the DNS SANs that CockroachDB's Kubernetes guides prescribe for a region's node certificate."""
     namespace = plan.namespace(region)
     return (
         "localhost",
@@ -112,7 +112,7 @@ def node_names(plan: DatabasePlan, region: str) -> tuple[str, ...]:
 
 
 def pod_wildcards(service: str, namespace: str) -> tuple[str, ...]:
-    """Wildcard SANs for the pods of a headless Service."""
+    """Return the wildcard SANs for the pods of a headless Service."""
     return tuple(f"*.{service}{rest}" for rest in ("", f".{namespace}", f".{namespace}.{_CLUSTER_DOMAIN}"))
 
 

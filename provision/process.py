@@ -23,7 +23,7 @@ class Process:
 
     @classmethod
     def of(cls, pid: int) -> Process:
-        """The process that has this PID now. Raises `ProcessLookupError` if there is none, or only a zombie."""
+        """Return the process that has this PID now. Raises `ProcessLookupError` if there is none, or only a zombie."""
         with suppress(psutil.Error):
             process = psutil.Process(pid)
             if process.status() not in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD):

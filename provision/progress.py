@@ -6,14 +6,14 @@ from typing import Protocol
 
 
 class Progress(Protocol):
-    """Tells a person what is going on during anything that takes longer than two seconds."""
+    """Reports the stages of an operation that takes more than two seconds."""
 
     def stage(self, text: str) -> None:
-        """A new stage has begun; `text` is a few words without a full stop ("BGP sessions")."""
+        """Report the start of a stage, as a short phrase ("BGP sessions")."""
 
 
 class NoProgress:
-    """Says nothing: for output that is not a terminal, and for tests."""
+    """Discards progress, for non-terminal output and tests."""
 
     def stage(self, text: str) -> None:
-        """Stay quiet."""
+        """Do nothing."""

@@ -1,4 +1,4 @@
-"""Providers: who brings an environment up, and how to find the right one."""
+"""The interface and registry of environment providers, and the handling of `--env` and `--allow-disruption`."""
 
 from __future__ import annotations
 
@@ -29,8 +29,7 @@ PROVIDERS = {
     "lab": "provision.providers.lab:LabProvider",
     **dict.fromkeys(("aws", "azure", "ssh"), "provision.providers.provisioned:ProvisioningProvider"),
 }
-"""Provider kind -> "module:class". Imported only when an environment asks for it: a run on one provider must not
-pay for, or depend on, what the others import."""
+"""Provider kind -> "module:class". Imported lazily, so that a run needs only its own provider's dependencies."""
 
 
 class Provider(Protocol):
@@ -46,67 +45,42 @@ class Provider(Protocol):
         progress: Progress,
         needs: frozenset[Capability] = frozenset(),
     ) -> Fleet:
-        """Make the environment answer and describe it.
+        """Create or attach to the environment, and return a fleet that other processes can use.
 
         Args:
-            environment: what to bring up or attach to.
-            folder: an existing folder that the provider may keep its files in while the environment is up.
-            progress: told about each stage.
-            needs: what somebody is going to ask for. What a provider makes itself, and takes long (the database), it
-                makes only then; the fleet may lack some of them.
-
-        Returns:
-            the fleet, which any other process can attach to.
+            environment: the parsed environment file.
+            folder: an existing directory for the provider's files while the environment is up.
+            progress: receives each stage.
+            needs: the capabilities that the selected checks use. Slow components, such as the database, start only if
+                needed. The fleet may still lack some.
 
         Raises:
-            ProvisionError: it cannot be brought up. Nothing is left behind then.
+            ProvisionError: it failed; nothing is left behind.
         """
 
     def lasting(
         self, environment: Environment, *, progress: Progress, needs: frozenset[Capability] = frozenset()
     ) -> Environment:
-        """The same environment in a form that `down` leaves up and that outlives this process; made now if it must be.
+        """Return an equivalent environment that survives `down` and this process, creating it if necessary.
 
-        Args:
-            environment: what is to last.
-            progress: told about each stage.
-            needs: as for `up`.
-
-        Raises:
-            ProvisionError: it cannot be had in such a form.
+        Arguments and errors are those of `up`.
         """
 
     def wait_ready(self, fleet: Fleet, within: timedelta) -> None:
-        """Return when the environment is as its plan says it starts: nodes ready, sessions up, DNS answering.
-
-        Raises:
-            ProvisionError: it was not ready in time; the text says what was still missing.
-        """
+        """Wait until nodes, BGP sessions and DNS are ready. Raises `ProvisionError` on timeout."""
 
     def down(self, fleet: Fleet) -> None:
-        """Take away what `up` made, and nothing else. Safe to call twice.
-
-        Raises:
-            ProvisionError: something is left; the text says what and where.
-        """
+        """Delete only what `up` created. Idempotent. Raises `ProvisionError` if resources remain."""
 
     def outages(self, fleet: Fleet) -> Outages:
-        """What makes outages in that environment, of the modes that the fleet lists.
-
-        Raises:
-            ProvisionError: the environment is no more.
-        """
+        """Return the outage injector for the fleet's modes. Raises `ProvisionError` if the environment is down."""
 
     def networks(self, fleet: Fleet) -> Networks:
-        """The regional networks as the cloud (or the lab's stand-in of it) reports them; a gap where it cannot."""
+        """Return the VPC facts of all regions, with a gap for each that cannot be read."""
 
 
 def provider_for(environment: Environment) -> Provider:
-    """The provider that the environment names.
-
-    Raises:
-        ProvisionError: there is no provider of that kind in this version.
-    """
+    """Instantiate the environment's provider. Raises `ProvisionError` if it is unknown or not installed."""
     kind = environment.provider.kind
     try:
         module, _, name = PROVIDERS[kind].partition(":")
@@ -120,13 +94,11 @@ def provider_for(environment: Environment) -> Provider:
 
 
 def resolve_environment(spec: str) -> Environment:
-    """The environment that ``--env`` names: ``lab``, ``lab:PROFILE``, or a YAML file.
-
-    A file whose name is that of a lab ("lab") is meant when it is written as a path ("./lab").
+    """Resolve the value of `--env`: `lab`, `lab:PROFILE`, or a YAML file (`./lab` for a file of that name).
 
     Raises:
-        EnvironmentSpecError: it names neither a file nor a lab profile.
-        EnvironmentFileError: the file is there and its content is wrong.
+        EnvironmentSpecError: it is neither a file nor a lab profile.
+        EnvironmentFileError: the file is invalid.
     """
     from provision.environment.file import load_environment  # here, because pydantic takes 0.1 s to import
 
@@ -155,36 +127,31 @@ def resolve_environment(spec: str) -> Environment:
 
 
 def allow_disruption(fleet: Fleet, token: str) -> Fleet:
-    """The fleet with leave to disrupt it, given by a person who named the environment.
-
-    Raises:
-        ProvisionError: the token is not the environment's name.
-    """
+    """Return the fleet with outages enabled. Raises `ProvisionError` unless `token` is the environment's name."""
     if token != fleet.plan.name:
         raise ProvisionError(
-            "leave to disrupt was given for another environment",
+            "disruption was allowed for another environment",
             where=f"--allow-disruption {token}",
             expected=f"the name of this environment, {fleet.plan.name}",
-            remedy="check which environment you are pointing at before you allow anything to be broken in it",
+            remedy="check that --env selects the environment that you intend to disrupt",
         )
     from provision.outages import KUBERNETES_MODES, PARTITION_MODES
 
-    possible = KUBERNETES_MODES if Capability.DATABASE_PODS in fleet.capabilities else frozenset()
+    modes = KUBERNETES_MODES if Capability.DATABASE_PODS in fleet.capabilities else frozenset()
     if fleet.partition_image:
-        possible |= PARTITION_MODES
+        modes |= PARTITION_MODES
     if Capability.NATIVE_ROUTING in fleet.capabilities:
-        possible -= {OutageMode.ROUTING}
+        modes -= {OutageMode.ROUTING}
     if fleet.cloud_account:
-        possible |= fleet.cloud_account.outage_modes
+        modes |= fleet.cloud_account.outage_modes
     return replace(
         fleet,
         capabilities=fleet.capabilities | {Capability.DISRUPTION},
-        outage_modes=fleet.outage_modes | possible,
+        outage_modes=fleet.outage_modes | modes,
     )
 
 
 def _yaml_neighbours(path: Path) -> tuple[str, ...]:
-    """YAML files in the folder that the missing file should have been in, spelt as the user spelt the folder."""
     if not path.parent.is_dir():
         return ()
     return tuple(str(path.parent / other.name) for other in path.parent.iterdir() if other.suffix in {".yaml", ".yml"})

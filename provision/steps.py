@@ -60,7 +60,7 @@ class StepError(ProvisionError):
         self.tail = log.read_text(encoding="utf-8", errors="replace").splitlines()[-LOG_TAIL_LINES:]
 
     def __str__(self) -> str:
-        """The error, the log's path and its end."""
+        """Return the error, the log's path and its end."""
         return "\n".join([super().__str__(), f"  {'log':<8}  {self.log}", *(f"    | {line}" for line in self.tail)])
 
 
@@ -82,17 +82,17 @@ class StepContext:
             file.writelines(f"{datetime.now(UTC):%H:%M:%S} {line}\n" for line in text.splitlines())
 
     def remaining(self, waiting_for: str = "") -> float:
-        """Seconds until the deadline.
+        """Return the seconds until the deadline.
 
         Raises:
             ProvisionError: the deadline has passed, or the run was interrupted.
         """
         if self.cancelled.is_set():
             raise ProvisionError("interrupted")
-        left = self.started + self.timeout - time.monotonic()
-        if left <= 0:
+        seconds = self.started + self.timeout - time.monotonic()
+        if seconds <= 0:
             raise ProvisionError(f"timed out after {self.timeout:g} s{waiting_for and ' waiting for '}{waiting_for}")
-        return left
+        return seconds
 
     def wait_for(self, what: str, poll: Callable[[], T | None], *, interval: float = 2.0) -> T:
         """Poll until the result is truthy and return it, backing off to `interval` seconds.

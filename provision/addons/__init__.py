@@ -1,1 +1,1 @@
-"""The add-on stage: kubeconfigs in; CNI, DNS, storage, CockroachDB and its policy installed with kubectl and helm."""
+"""The add-on stage: install the CNI, DNS zones, storage, CockroachDB and network policy with kubectl and Helm."""

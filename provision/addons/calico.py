@@ -1,4 +1,4 @@
-"""Calico by its operator: IP-in-IP, an ASN for each cluster, route reflectors, and eBGP between the reflectors."""
+"""Install Calico with IP-in-IP, one ASN per cluster, and eBGP between the clusters' route reflectors."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ API_VERSION = "projectcalico.org/v3"
 API_SERVER = "Calico's API server"
 NAMESPACE = "calico-system"
 REFLECTORS = 2
-"""In each cluster: with one, its loss withdraws all routes between regions (NET-ROUTE-004)."""
+"""Per cluster. The loss of a sole reflector would withdraw all inter-region routes (NET-ROUTE-004)."""
 
 _CREDENTIAL = "bgp-password"
 _FIRST_CLUSTER_ID = IPv4Address("244.0.0.1")
@@ -57,7 +57,7 @@ def wait_for_routes(cluster: Cluster) -> None:
 
 
 def values(plan: Plan, region: RegionPlan) -> Manifest:
-    """Values for the operator's chart."""
+    """Return the values for the operator's chart."""
     pool = {"cidr": str(region.pod_cidr), "blockSize": region.block_size, "encapsulation": "IPIP"}
     return {
         "installation": {
@@ -76,14 +76,14 @@ def values(plan: Plan, region: RegionPlan) -> Manifest:
 
 
 def reflectors(region: RegionPlan, nodes: Sequence[ClusterNode]) -> list[ClusterNode]:
-    """The nodes that the plan names; else those with its label, filled up to `REFLECTORS`.
+    """Return the nodes that the plan names; else those with its label, filled up to `REFLECTORS`.
 
     Raises:
         ProvisionError: a named node does not exist.
     """
     if unknown := set(region.route_reflector_nodes) - {node.name for node in nodes}:
         raise ProvisionError(
-            f"route_reflectors.nodes of {region.name} names no node: {', '.join(sorted(unknown))}",
+            f"route_reflectors.nodes of {region.name} lists unknown nodes: {', '.join(sorted(unknown))}",
             expected=f"some of {', '.join(node.name for node in nodes)}",
         )
     if region.route_reflector_nodes:
@@ -93,7 +93,7 @@ def reflectors(region: RegionPlan, nodes: Sequence[ClusterNode]) -> list[Cluster
 
 
 def remote_networks(plan: Plan, region: RegionPlan) -> Iterator[Manifest]:
-    """Disabled IPPools, for encapsulation without SNAT, and the subnets from which Felix accepts IP-in-IP."""
+    """Yield disabled IPPools, for encapsulation without SNAT, and the subnets from which Felix accepts IP-in-IP."""
     others = plan.others(region.name)
     for other in others:
         cidrs = {"pods": other.pod_cidr} | ({"services": other.service_cidr} if plan.services_routed else {})
@@ -105,7 +105,7 @@ def remote_networks(plan: Plan, region: RegionPlan) -> Iterator[Manifest]:
 
 
 def peers(installation: Installation, region: RegionPlan) -> Iterator[Manifest]:
-    """IBGP from every node to the reflectors, and eBGP from them to every remote reflector."""
+    """Yield BGPPeers: iBGP from every node to the reflectors, and eBGP from these to every remote reflector."""
     selector = "{} == '{}'".format(*_reflector_label(region))
     specs: dict[str, Manifest] = {"route-reflectors": {"nodeSelector": "all()", "peerSelector": selector}}
     for other in installation.plan.others(region.name):
@@ -124,7 +124,7 @@ def peers(installation: Installation, region: RegionPlan) -> Iterator[Manifest]:
 
 
 def bgp_configuration(plan: Plan, region: RegionPlan) -> Manifest:
-    """The cluster's ASN, no node-to-node mesh, and its service CIDR if that is routed."""
+    """Build the BGPConfiguration: the ASN, no node-to-node mesh, and the service CIDR if it is routed."""
     advertised = [{"cidr": str(region.service_cidr)}] if plan.services_routed else []
     spec = {"asNumber": region.as_number, "nodeToNodeMeshEnabled": False, "serviceClusterIPs": advertised}
     return manifest(API_VERSION, "BGPConfiguration", "default", spec=spec)

@@ -1,4 +1,4 @@
-"""Cilium with Cluster Mesh. Node addresses and the CA are known beforehand, so one release does it all."""
+"""Install Cilium with Cluster Mesh. Node addresses and the CA are known in advance, so one Helm release suffices."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def wait_for_mesh(cluster: Cluster) -> None:
 
 
 def values(installation: Installation, region: RegionPlan) -> Manifest:
-    """Values for the chart. They hold the CA's private key."""
+    """Return the values for the chart. They hold the CA's private key."""
     plan, ca = installation.plan, installation.certs / CILIUM_CA
     replicas = min(2, region.node_count)
     remotes = [

@@ -1,4 +1,4 @@
-"""kubectl and helm, bound to one cluster and to one step's log and deadline."""
+"""Run kubectl and Helm against one cluster, with a provisioning step's log and deadline."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class ClusterNode:
 
 @dataclass(frozen=True)
 class Installation:
-    """What all steps share.
+    """The state shared by all add-on steps.
 
     Attributes:
         clusters: by region.
@@ -72,7 +72,7 @@ class Cluster:
 
     @property
     def plan(self) -> Plan:
-        """The design of the whole mesh."""
+        """The plan of all regions."""
         return self.installation.plan
 
     def kubectl(self, *arguments: str) -> None:

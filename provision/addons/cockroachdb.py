@@ -1,4 +1,4 @@
-"""CockroachDB by its Helm chart: one StatefulSet in each region, one CA, one `cockroach init`."""
+"""Install CockroachDB with Helm: one StatefulSet per region, a shared CA, and a single `cockroach init`."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def wait_until_ready(cluster: Cluster) -> None:
 
 
 def values(plan: Plan, region: RegionPlan) -> Manifest:
-    """Values for the chart."""
+    """Return the values for the chart."""
     database = database_of(plan)
     join = [
         f"{database.service}-{ordinal}.{database.service}.{database.namespace(each.name)}:{database.sql_port}"
@@ -117,7 +117,7 @@ def _secret_volume(name: str, secret_name: str) -> Manifest:
 
 
 def _client(plan: Plan, region: RegionPlan, server_pod: Manifest) -> Manifest:
-    """An idle pod with the server's image and root's certificate: for init, for DB-FORM-005, and for a SQL shell."""
+    """Build an idle Deployment with root's certificate, for `cockroach init`, DB-FORM-005 and a SQL shell."""
     database = database_of(plan)
     variables = {"COCKROACH_CERTS_DIR": "/certs", "COCKROACH_HOST": f"{database.public_service}:{database.sql_port}"}
     container = {

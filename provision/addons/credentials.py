@@ -1,4 +1,4 @@
-"""CAs, certificates and the BGP password: generated once, in files of mode 0600, and reused when `up` resumes."""
+"""Generate the CAs, certificates and BGP password once (mode 0600), and reuse them when `up` resumes."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ ROOT_CERTIFICATE = DATABASE_CA.with_name("root.pem")
 
 
 def node_certificate(namespace: str) -> Path:
-    """The certificate of the database nodes in a namespace. Like the constants, it is relative to `certs`."""
+    """Return the path of a namespace's node certificate; like the constants, it is relative to `certs`."""
     return DATABASE_CA.parent / namespace / "node.pem"
 
 
 def key_of(certificate: Path) -> Path:
-    """The private key beside a certificate."""
+    """Return the private key beside a certificate."""
     return certificate.with_stem(f"{certificate.stem}-key")
 
 
@@ -55,11 +55,11 @@ def ensure_credentials(plan: Plan, certs: Path) -> None:
 def _once(file: Path, fill: Callable[[Path], object]) -> None:
     """Create the file's directory atomically, so that a killed run never leaves a CA without its certificates."""
     if not file.parent.exists():
-        draft = file.parent.with_suffix(".new")
-        shutil.rmtree(draft, ignore_errors=True)
-        draft.mkdir(mode=0o700, parents=True)
-        fill(draft)
-        draft.rename(file.parent)
+        staging = file.parent.with_suffix(".new")
+        shutil.rmtree(staging, ignore_errors=True)
+        staging.mkdir(mode=0o700, parents=True)
+        fill(staging)
+        staging.rename(file.parent)
 
 
 def _issue_database_certificates(database: DatabasePlan, folder: Path) -> None:

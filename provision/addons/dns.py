@@ -44,7 +44,7 @@ def install(cluster: Cluster) -> None:
 
 
 def stub_zones(installation: Installation, region: RegionPlan) -> str:
-    """A server block for every other region: to its kube-dns ClusterIP if that is routed, else to its NodePort."""
+    """Render a server block per remote region, forwarding to its kube-dns ClusterIP if routed, else its NodePort."""
     plan, blocks = installation.plan, []
     for other in plan.others(region.name):
         node_ports = " ".join(f"{node.address}:{NODE_PORT}" for node in installation.nodes[other.name][:MAX_UPSTREAMS])
@@ -54,7 +54,7 @@ def stub_zones(installation: Installation, region: RegionPlan) -> str:
 
 
 def config_map(corefile: str, zones: str) -> Manifest:
-    """The ConfigMap that adds the zones. k3s and AKS overwrite their Corefile and import coredns-custom instead.
+    """Build the ConfigMap with the zones: coredns-custom on k3s and AKS, which overwrite their Corefile.
 
     Raises:
         ProvisionError: the Corefile has one of the zones already; CoreDNS would not start with it twice.
@@ -77,7 +77,7 @@ def _node_port_service() -> Manifest:
 
 
 def _deployment_patch(replicas: int, zones: str) -> Manifest:
-    """The annotation restarts the pods when, and only when, the zones change."""
+    """Build the patch; its annotation restarts the pods only when the zones change."""
     spread = {
         "topologyKey": "kubernetes.io/hostname",
         "maxSkew": 1,

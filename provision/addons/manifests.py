@@ -13,27 +13,30 @@ RBAC_GROUP = "rbac.authorization.k8s.io"
 
 
 def manifest(api_version: str, kind: str, name: str, namespace: str = "", **fields: Any) -> Manifest:
-    """An object with these top-level fields; cluster-scoped without a namespace."""
+    """Return an object with these top-level fields; cluster-scoped without a namespace."""
     metadata = {"name": name, "labels": dict(MANAGED)} | ({"namespace": namespace} if namespace else {})
     return {"apiVersion": api_version, "kind": kind, "metadata": metadata, **fields}
 
 
 def secret(name: str, namespace: str, data: Mapping[str, bytes]) -> Manifest:
-    """An opaque Secret."""
+    """Return an opaque Secret."""
     return manifest("v1", "Secret", name, namespace, data={key: b64encode(data[key]).decode() for key in data})
 
 
 def deployment(name: str, namespace: str, pod: Manifest, labels: Mapping[str, str] | None = None) -> Manifest:
-    """A Deployment of one pod with this spec, which has nothing to shut down gracefully."""
-    own = {"meshproof/addon": name}
-    template = {"metadata": {"labels": {**own, **(labels or {})}}, "spec": pod | {"terminationGracePeriodSeconds": 1}}
+    """Return a Deployment of one pod with this spec, which has nothing to shut down gracefully."""
+    selector = {"meshproof/addon": name}
+    template = {
+        "metadata": {"labels": {**selector, **(labels or {})}},
+        "spec": pod | {"terminationGracePeriodSeconds": 1},
+    }
     return manifest(
-        "apps/v1", "Deployment", name, namespace, spec={"selector": {"matchLabels": own}, "template": template}
+        "apps/v1", "Deployment", name, namespace, spec={"selector": {"matchLabels": selector}, "template": template}
     )
 
 
 def grant(name: str, namespace: str, account: tuple[str, str], rule: Manifest) -> list[Manifest]:
-    """A role with one rule, bound to the ServiceAccount (namespace, name); cluster-wide without a namespace."""
+    """Build a one-rule role bound to the ServiceAccount (namespace, name); cluster-wide without a namespace."""
     kind = "Role" if namespace else "ClusterRole"
     return [
         manifest(f"{RBAC_GROUP}/v1", kind, name, namespace, rules=[rule]),

@@ -1,4 +1,4 @@
-"""Remote pods for open-source Calico, whose selectors see only local pods and labelled network sets.
+"""Publish remote pod IPs as GlobalNetworkSets, because open-source Calico cannot select pods of other clusters.
 
 A set with a whole pod CIDR would open the database to every remote pod (NET-POL-011), so a controller in each cluster
 keeps a set of pod addresses for each remote region and role.
@@ -47,11 +47,11 @@ def install(cluster: Cluster) -> None:
         files |= {f"{other.name}.{key}": reader[key] for key in ("token", "ca.crt")}
         api = remote.get("endpointslice", "kubernetes", "-n", "default")
         servers = [f"https://{each['addresses'][0]}:{api['ports'][0]['port']}" for each in api["endpoints"]]
-        for role, found in network_sets(cluster.plan, other).items():
-            sets.append(found)
+        for role, network_set in network_sets(cluster.plan, other).items():
+            sets.append(network_set)
             sources.append(
                 {
-                    "name": found["metadata"]["name"],
+                    "name": network_set["metadata"]["name"],
                     "selector": f"{role.key}={role.value}",
                     "cidr": str(other.pod_cidr),
                     "servers": servers,
@@ -64,7 +64,7 @@ def install(cluster: Cluster) -> None:
 
 
 def network_sets(plan: Plan, remote: RegionPlan) -> dict[PolicyRole, Manifest]:
-    """A GlobalNetworkSet with the labels of each role. `nets` is left to the controller."""
+    """Return a GlobalNetworkSet with the labels of each role. `nets` is left to the controller."""
     if plan.policy is None:
         return {}
     sets = {}

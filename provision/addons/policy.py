@@ -1,4 +1,4 @@
-"""The database's network policy, generated from the `policy` section: what it lists, the cluster's DNS, and no more."""
+"""Generate the database's network policy, which allows only DNS and the flows of the `policy` section."""
 
 from __future__ import annotations
 
@@ -32,20 +32,20 @@ def install(cluster: Cluster) -> None:
 
 
 def policies(plan: Plan, region: RegionPlan) -> list[Manifest]:
-    """The region's policy in the dialect of the CNI; none without a `policy` section."""
+    """Return the region's policy in the dialect of the CNI; none without a `policy` section."""
     dialect = {Cni.CALICO_BGP: _calico, Cni.CILIUM_CLUSTERMESH: _cilium, Cni.NATIVE: kubernetes_policy}[plan.cni]
     return [dialect(plan, plan.policy, region)] if plan.policy else []
 
 
 def peer_rules(plan: Plan, intent: PolicyPlan, region: RegionPlan, *, ingress: bool) -> list[PeerRule]:
-    """What the intent allows to, or from, the database pods of a region."""
+    """Return the intended ingress or egress rules of a region's database pods."""
     regions = defaultdict(list)
     for role in intent.roles:
         for each in plan.regions:
-            peer, own = (role.name, each.name), (DATABASE, region.name)
-            if ports := intent.ports(peer, own) if ingress else intent.ports(own, peer):
+            peer, database = (role.name, each.name), (DATABASE, region.name)
+            if ports := intent.ports(peer, database) if ingress else intent.ports(database, peer):
                 regions[role, tuple(sorted(ports))].append(each)
-    return [PeerRule(role, tuple(where), ports) for (role, ports), where in regions.items()]
+    return [PeerRule(role, tuple(peer_regions), ports) for (role, ports), peer_regions in regions.items()]
 
 
 def _calico(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
@@ -114,12 +114,12 @@ def kubernetes_policy(
     region: RegionPlan,
     cidrs: Callable[[PolicyRole, RegionPlan], Iterable[str]] = lambda _role, remote: [str(remote.pod_cidr)],
 ) -> Manifest:
-    """NetworkPolicy cannot select remote pods by label, so it lists their `cidrs`: by default the whole pod CIDR."""
+    """Build a NetworkPolicy. It cannot select remote pods by label, so it lists `cidrs`: by default the pod CIDR."""
 
-    def peers(role: PolicyRole, home: RegionPlan) -> list[Manifest]:
-        if home == region:
+    def peers(role: PolicyRole, peer_region: RegionPlan) -> list[Manifest]:
+        if peer_region == region:
             return [{"namespaceSelector": {}, "podSelector": {"matchLabels": {role.key: role.value}}}]
-        return [{"ipBlock": {"cidr": cidr}} for cidr in cidrs(role, home)]
+        return [{"ipBlock": {"cidr": cidr}} for cidr in cidrs(role, peer_region)]
 
     def rules(field: str, *, ingress: bool) -> list[Manifest]:
         return [
@@ -145,7 +145,7 @@ def kubernetes_policy(
 
 
 def _subject(intent: PolicyPlan) -> dict[str, str]:
-    """Without the region label: a database pod that lacks it must not be left open."""
+    """Omit the region label, so that a database pod without it is still isolated."""
     role = intent.role(DATABASE)
     return {role.key: role.value}
 

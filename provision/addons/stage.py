@@ -1,4 +1,4 @@
-"""Which add-ons an environment gets, and in which order. See docs/reference/addons.md."""
+"""Select the add-ons of an environment and install them in order. See docs/reference/addons.md."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _TUNNELS = {Cni.CALICO_BGP: (Encapsulation.IPIP,), Cni.CILIUM_CLUSTERMESH: (Enca
 
 
 def selected_addons(environment: Environment) -> list[Addon]:
-    """The add-ons that the file's sections imply and `addons.skip` does not list."""
+    """Return the add-ons that the file's sections imply and `addons.skip` does not list."""
     database = environment.database is not None and environment.database.engine == "cockroachdb"
     implied: dict[Addon, bool] = {
         "cni": environment.cni.kind is not Cni.NATIVE,
@@ -50,7 +50,7 @@ def selected_addons(environment: Environment) -> list[Addon]:
 
 
 def required_tools(environment: Environment) -> tuple[str, ...]:
-    """The programs that `install_addons` runs."""
+    """Return the programs that `install_addons` runs."""
     return ("kubectl", "helm") if {"cni", "cockroachdb"} & set(selected_addons(environment)) else ("kubectl",)
 
 
@@ -113,7 +113,7 @@ def install_addons(
 
 
 def with_database_access(environment: Environment, folder: Path) -> Environment:
-    """The environment with root's generated certificate as `database.access`, unless it has a login already."""
+    """Return the environment with root's generated certificate as `database.access`, unless it has a login already."""
     database, certs = environment.database, folder / _CERTS
     if database is None or database.access or "cockroachdb" not in selected_addons(environment):
         return environment
@@ -172,7 +172,7 @@ def _check_nodes(selected: Sequence[Addon], cluster: Cluster) -> list[ClusterNod
 
 
 def _unsupported(environment: Environment) -> Iterator[tuple[Addon, str, str]]:
-    """Add-on, key and supported value, for each setting that an add-on cannot honor."""
+    """Yield (add-on, key, supported value) for each setting that an add-on cannot honor."""
     plan = environment.plan()
     database = database_of(plan)
     if plan.encapsulation not in (tunnels := _TUNNELS.get(plan.cni, ())):

@@ -1,4 +1,4 @@
-"""A default StorageClass. kubeadm has none; CockroachDB replicates by itself, so node-local volumes will do."""
+"""Install a default StorageClass, which kubeadm lacks. Node-local volumes suffice: CockroachDB replicates its data."""
 
 from __future__ import annotations
 

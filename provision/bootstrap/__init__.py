@@ -1,1 +1,1 @@
-"""The bootstrap stage: SSH hosts in, kubeconfigs out. Shared by the clouds, the `ssh` provider and `lab:kubeadm`."""
+"""The bootstrap stage: install Kubernetes over SSH and return kubeconfigs."""

@@ -1,4 +1,4 @@
-"""The entry point of the bootstrap stage. See docs/internals/bootstrap.md."""
+"""Check SSH hosts and build kubeadm or k3s clusters from them. See docs/internals/bootstrap.md."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def validate(cluster: ClusterSpec) -> None:
         raise ProvisionError(
             "the pod CIDR is too small",
             where=cluster.name,
-            expected=f"room for {len(hosts)} /{cluster.node_prefix} blocks",
+            expected=f"at least {len(hosts)} /{cluster.node_prefix} blocks",
             observed=str(cluster.pod_cidr),
         )
     if cluster.distribution is Distribution.KUBEADM and cluster.cluster_dns != cluster.service_cidr[10]:
@@ -122,7 +122,7 @@ def _script_step(cluster: ClusterSpec, remote: Remote, name: str, function: str,
 
 
 def _identity(cluster: ClusterSpec, host: Host) -> str:
-    """What cannot be changed on a node without reinstalling it."""
+    """Return the settings that cannot change without reinstalling the node."""
     return (
         f"{cluster.name}/{host.name} {cluster.distribution.value} v{cluster.version} pods={cluster.pod_cidr} "
         f"podCIDR={cluster.node_cidr(cluster.hosts.index(host))} services={cluster.service_cidr}"
@@ -130,7 +130,7 @@ def _identity(cluster: ClusterSpec, host: Host) -> str:
 
 
 def _native_routing(cluster: ClusterSpec, host: Host) -> dict[str, str]:
-    """The CNI configuration and the SNAT rule; the plugin's own `ipMasq` would also translate traffic between nodes."""
+    """Render the CNI configuration and SNAT rule. The plugin's `ipMasq` would also translate inter-node traffic."""
     subnet = cluster.node_cidr(cluster.hosts.index(host))
     ipam = {"type": "host-local", "subnet": str(subnet), "routes": [{"dst": "0.0.0.0/0"}], "dataDir": "/run/cni/ipam"}
     plugins = [
@@ -168,6 +168,6 @@ def _write_kubeconfig(folder: Path, cluster: ClusterSpec, remote: dict[str, Any]
         "users": [{"name": name, "user": {key: user[key] for key in ("client-certificate-data", "client-key-data")}}],
         "contexts": [{"name": name, "context": {"cluster": name, "user": name}}],
     }
-    with tempfile.NamedTemporaryFile("w", dir=folder, delete=False) as draft:
-        yaml.safe_dump(document, draft)
-    return Path(draft.name).replace(folder / f"{name}.kubeconfig")
+    with tempfile.NamedTemporaryFile("w", dir=folder, delete=False) as temporary:
+        yaml.safe_dump(document, temporary)
+    return Path(temporary.name).replace(folder / f"{name}.kubeconfig")

@@ -1,4 +1,4 @@
-"""k3s with embedded etcd and without flannel, configured by /etc/rancher/k3s/config.yaml."""
+"""Build a k3s cluster with embedded etcd and without flannel."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class K3s:
 
 
 def _server_settings(cluster: ClusterSpec) -> dict[str, Any]:
-    """These must be the same on all servers."""
+    """Return the settings that must be identical on all servers."""
     return {
         "flannel-backend": "none",
         "disable-network-policy": not cluster.native_routing,  # Calico and Cilium enforce policy themselves

@@ -1,4 +1,4 @@
-"""`kubeadm init` and `kubeadm join`, configured with kubeadm.k8s.io/v1beta4 (Kubernetes 1.31 and later)."""
+"""Run `kubeadm init` and `kubeadm join` with kubeadm.k8s.io/v1beta4 configuration (Kubernetes 1.31 and later)."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class Kubeadm:
 
 
 def init_configuration(cluster: ClusterSpec, cgroup_driver: str, overrides: str = "") -> str:
-    """The YAML for `kubeadm init --config`.
+    """Return the YAML for `kubeadm init --config`.
 
     Args:
         cluster: the cluster to create.
@@ -117,7 +117,7 @@ def _token_secret(token: str) -> dict[str, Any]:
 
 
 def _ca_hash(pem: bytes) -> str:
-    """The public key pin (RFC 7469) by which a joining node verifies the cluster's CA."""
+    """Return the public key pin (RFC 7469) by which a joining node verifies the cluster's CA."""
     key = x509.load_pem_x509_certificate(pem).public_key()
     return "sha256:" + hashlib.sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).hexdigest()
 
@@ -130,7 +130,7 @@ def _render(documents: dict[str, Any]) -> str:
     )
 
 
-def _merge(ours: Any, theirs: Any) -> Any:
-    if isinstance(ours, dict) and isinstance(theirs, dict):
-        return ours | {key: _merge(ours.get(key), value) for key, value in theirs.items()}
-    return ours + theirs if isinstance(ours, list) and isinstance(theirs, list) else theirs
+def _merge(base: Any, override: Any) -> Any:
+    if isinstance(base, dict) and isinstance(override, dict):
+        return base | {key: _merge(base.get(key), value) for key, value in override.items()}
+    return base + override if isinstance(base, list) and isinstance(override, list) else override

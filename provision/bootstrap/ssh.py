@@ -25,7 +25,7 @@ class Remote:
 
     @classmethod
     def of(cls, host: Host, pinned_keys: Path) -> Remote:
-        """Prepare to connect. The host's `host_keys`, if any, go to the file `pinned_keys` and are the only trusted."""
+        """Build the command line. If the host has `host_keys`, write them to `pinned_keys` and trust no others."""
         settings = [*host.ssh_options, "ServerAliveInterval=15", "ServerAliveCountMax=4"]
         if host.host_keys:
             pinned_keys.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -44,23 +44,23 @@ class Remote:
             ProvisionError: the host key is unknown or wrong, sudo fails, or the step timed out.
         """
 
-        def logs_in() -> bool:
-            done = step.run([*self.command, "true"], check=False)
-            if "Host key verification failed" in done.stderr:
+        def try_login() -> bool:
+            result = step.run([*self.command, "true"], check=False)
+            if "Host key verification failed" in result.stderr:
                 raise ProvisionError(
                     "the SSH host key is unknown or has changed",
                     where=self.host.address,
                     remedy="read the key from the machine's console, compare, and put it into known_hosts",
                 )
-            if done.returncode not in (0, _SSH_FAILED):
+            if result.returncode not in (0, _SSH_FAILED):
                 raise ProvisionError(
                     f"{self.host.user} cannot run commands as root",
                     where=self.host.address,
                     expected="root, or a user with passwordless sudo",
                 )
-            return done.returncode == 0
+            return result.returncode == 0
 
-        step.wait_for(f"SSH login as {self.host.user} at {self.host.address}:{self.host.port}", logs_in)
+        step.wait_for(f"SSH login as {self.host.user} at {self.host.address}:{self.host.port}", try_login)
 
     def call(self, step: StepContext, function: str, **variables: str) -> str:
         """Call a shell function, written "SCRIPT:FUNCTION", and return what it writes to descriptor 3.
@@ -78,9 +78,9 @@ class Remote:
             f"{name} 3>&1 1>&2 </dev/null\n",
         )
         shell = ("flock", "--close", "/run/meshproof-bootstrap.lock", "bash", "-s")
-        done = step.run([*self.command, *shell], stdin="\n".join(lines), log_stdout=False, check=False)
-        if done.returncode == _SSH_FAILED:
+        result = step.run([*self.command, *shell], stdin="\n".join(lines), log_stdout=False, check=False)
+        if result.returncode == _SSH_FAILED:
             raise ProvisionError("the SSH connection failed", where=self.host.address)
-        if done.returncode:
-            raise ProvisionError(f"{function} exited with status {done.returncode}", where=self.host.address)
-        return done.stdout
+        if result.returncode:
+            raise ProvisionError(f"{function} exited with status {result.returncode}", where=self.host.address)
+        return result.stdout

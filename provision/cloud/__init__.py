@@ -1,1 +1,1 @@
-"""What the cloud says of the networks below the clusters: asked, or read from a file."""
+"""AWS and Azure API clients, and the conversion of their responses to VPC facts."""

@@ -1,4 +1,4 @@
-"""AWS itself, asked what it says of its networks. Nothing is changed there: `ec2:Describe*` is all that it takes."""
+"""Read VPCs, routes, peerings, security groups and instances from AWS. Requires only `ec2:Describe*`."""
 
 from __future__ import annotations
 
@@ -21,43 +21,38 @@ _PATIENT = Config(connect_timeout=5, read_timeout=20, retries={"mode": "standard
 
 
 def ask_aws(regions: Sequence[str]) -> dict[str, dict[str, list[Any]]]:
-    """The lists of `COMMANDS` for each region, by its name, all regions at once.
-
-    Credentials come from where boto3 looks for them: AWS_PROFILE, ~/.aws, the machine's role.
-
-    Args:
-        regions: by their names in AWS ("us-east-1").
+    """Query the regions concurrently with boto3's default credentials; return {region: {key of `COMMANDS`: items}}.
 
     Raises:
-        ProvisionError: there are no credentials, they do not suffice, or a region does not answer.
+        ProvisionError: the credentials are missing or insufficient, or a region is unreachable.
     """
     session = boto3.session.Session()
-    # Made one after the other: a session is not for several threads, its clients are.
+    # Clients are thread-safe but sessions are not, so create the clients up front.
     clients = [session.client("ec2", region_name=region, config=_PATIENT) for region in regions]
     with ThreadPoolExecutor(max_workers=len(regions), thread_name_prefix="aws") as pool:
         return dict(zip(regions, pool.map(_ask_region, clients), strict=True))
 
 
 def _ask_region(client: Any) -> dict[str, list[Any]]:
-    where, lists = client.meta.region_name, {}
+    where, resources = client.meta.region_name, {}
     try:
         for kind, command in COMMANDS.items():
             pages = client.get_paginator(command.replace("-", "_")).paginate()
-            lists[kind] = [item for page in pages for item in page[kind]]
+            resources[kind] = [item for page in pages for item in page[kind]]
     except NoCredentialsError:
         raise ProvisionError(
-            "there are no credentials for AWS", where=where, remedy="set AWS_PROFILE, or run `aws configure`"
+            "no AWS credentials found", where=where, remedy="set AWS_PROFILE, or run `aws configure`"
         ) from None
     except ClientError as error:
-        told = error.response["Error"]
+        details = error.response["Error"]
         raise ProvisionError(
-            f"AWS refuses {error.operation_name}",
+            f"AWS rejected {error.operation_name}",
             where=where,
-            observed=f"{told['Code']}: {told['Message']}",
-            remedy="give these credentials the right to ec2:Describe*, and see that they are still good",
+            observed=f"{details['Code']}: {details['Message']}",
+            remedy="check that the credentials are valid and allow ec2:Describe*",
         ) from None
     except BotoCoreError as error:
         raise ProvisionError(
-            "AWS does not answer", where=where, observed=str(error), cause="no way there, or AWS has no such region"
+            "no response from AWS", where=where, observed=str(error), cause="no connectivity, or an unknown region"
         ) from None
-    return lists
+    return resources

@@ -1,7 +1,4 @@
-"""What `aws ec2 describe-...` answers, as the facts that judges read.
-
-Fields are those of the EC2 API, version 2016-11-15. Whatever speaks of IPv6 is left out.
-"""
+"""Convert EC2 Describe responses (API version 2016-11-15) to VPC facts. IPv6 is ignored."""
 
 from __future__ import annotations
 
@@ -38,14 +35,14 @@ COMMANDS = {
     "SecurityGroups": "describe-security-groups",
     "Reservations": "describe-instances",
 }
-"""What is needed of each region: the list in the answer, and the command that gives it."""
+"""Response key -> the `aws ec2` command that returns it."""
 
 PROTOCOLS = {"icmp": ICMP, "tcp": TCP, "udp": UDP}
 EVERY_PROTOCOL, ICMP_V6 = "-1", ("icmpv6", "58")
 RUNNING = ("pending", "running")
 GATEWAYS = ("NatGatewayId", "TransitGatewayId", "GatewayId", "LocalGatewayId", "CarrierGatewayId", "CoreNetworkArn")
 ENDPOINT = "vpce-"
-"""How the names of gateways begin that lead to services of AWS only."""
+"""Id prefix of gateway endpoints, which reach only AWS services."""
 
 LAST_PORT = 65535
 
@@ -54,34 +51,35 @@ Json = Mapping[str, Any]
 
 @dataclass(frozen=True)
 class _Region:
-    """One region's answers, as far as they are about the network that the plan means."""
+    """One region's responses, filtered to the planned VPCs."""
 
     plan: RegionPlan
     answers: Mapping[str, Sequence[Json]]
 
     @property
     def name(self) -> str:
-        """The region's."""
         return self.plan.name
 
     @cached_property
     def vpcs(self) -> dict[str, IPv4Network]:
-        """By name, the range that it has in common with the plan. AWS makes a VPC of its own in every region."""
-        found = {}
+        """The CIDR that overlaps the plan, by VPC id. Excludes unrelated VPCs, such as the default one."""
+        matches = {}
         for vpc in self.answers["Vpcs"]:
-            more = (each["CidrBlock"] for each in _associated(vpc.get("CidrBlockAssociationSet", ()), "CidrBlockState"))
-            ranges = [IPv4Network(cidr) for cidr in dict.fromkeys([vpc["CidrBlock"], *more])]
-            if common := planned_range(self.plan, ranges):
-                found[vpc["VpcId"]] = common
-        return found
+            secondary = (
+                each["CidrBlock"] for each in _associated(vpc.get("CidrBlockAssociationSet", ()), "CidrBlockState")
+            )
+            cidrs = [IPv4Network(cidr) for cidr in dict.fromkeys([vpc["CidrBlock"], *secondary])]
+            if overlapping := planned_range(self.plan, cidrs):
+                matches[vpc["VpcId"]] = overlapping
+        return matches
 
     def of(self, kind: str) -> list[Json]:
-        """The items of a list that belong to these VPCs."""
+        """Return the resources of one kind in these VPCs."""
         return [item for item in self.answers[kind] if item.get("VpcId") in self.vpcs]
 
     @cached_property
     def subnets(self) -> dict[str, IPv4Network]:
-        """Their IPv4 CIDRs, by id. An IPv6-only subnet has none, and is left out."""
+        """IPv4 CIDR by subnet id. IPv6-only subnets are omitted."""
         return {
             subnet["SubnetId"]: IPv4Network(subnet["CidrBlock"])
             for subnet in self.of("Subnets")
@@ -90,87 +88,85 @@ class _Region:
 
     @cached_property
     def machines(self) -> list[Json]:
-        """Those that run in the VPCs and have an IPv4 address."""
+        """The running instances with an IPv4 address."""
         return [
-            machine
+            instance
             for reservation in self.answers["Reservations"]
-            for machine in reservation["Instances"]
-            if machine.get("VpcId") in self.vpcs and machine["State"]["Name"] in RUNNING
-            if machine.get("PrivateIpAddress")
+            for instance in reservation["Instances"]
+            if instance.get("VpcId") in self.vpcs and instance["State"]["Name"] in RUNNING
+            if instance.get("PrivateIpAddress")
         ]
 
     def members(self, group: str) -> Iterator[IPv4Network]:
-        """Where the machines of a security group are."""
-        everybody = (
+        """Resolve a security group reference to CIDRs."""
+        candidates = (
             Member(
-                IPv4Address(machine["PrivateIpAddress"]),
-                machine["SubnetId"],
-                [each["GroupId"] for each in machine["SecurityGroups"]],
+                IPv4Address(instance["PrivateIpAddress"]),
+                instance["SubnetId"],
+                [each["GroupId"] for each in instance["SecurityGroups"]],
             )
-            for machine in self.machines
+            for instance in self.machines
         )
-        return whereabouts(group, everybody, self.subnets)
+        return whereabouts(group, candidates, self.subnets)
 
 
-def networks_of(regions: Sequence[RegionPlan], answers: Mapping[str, Mapping[str, Sequence[Json]]]) -> Networks:
-    """The facts of all regions.
-
-    Args:
-        regions: the plan's.
-        answers: for each region by name, the lists of `COMMANDS`.
+def networks_of(regions: Sequence[RegionPlan], responses: Mapping[str, Mapping[str, Sequence[Json]]]) -> Networks:
+    """Build the facts from {region: {key of `COMMANDS`: items}}.
 
     Raises:
-        ProvisionError: an answer is missing, is not what AWS writes, or is about other networks.
+        ProvisionError: a response is missing or malformed, or no VPC matches the plan.
     """
-    read = [_checked(region, answers.get(region.name, {})) for region in regions]
-    homes = {vpc: (region.name, cidr) for region in read for vpc, cidr in region.vpcs.items()}
+    views = [_checked(region, responses.get(region.name, {})) for region in regions]
+    vpc_regions = {vpc: (region.name, cidr) for region in views for vpc, cidr in region.vpcs.items()}
     try:
         return Networks(
-            networks=tuple(network for region in read for network in _networks(region)),
-            route_tables=tuple(table for region in read for table in _route_tables(region)),
-            peerings=tuple(end for region in read for end in _peering_ends(region, homes)),
-            gateways=tuple(gateway for region in read for gateway in _gateways(region)),
-            security_groups=tuple(group for region in read for group in _security_groups(region)),
-            instances=tuple(instance for region in read for instance in _instances(region)),
-            gaps=tuple(gap for region in read for gap in _gaps(region)),
+            networks=tuple(network for region in views for network in _networks(region)),
+            route_tables=tuple(table for region in views for table in _route_tables(region)),
+            peerings=tuple(end for region in views for end in _peering_ends(region, vpc_regions)),
+            gateways=tuple(gateway for region in views for gateway in _gateways(region)),
+            security_groups=tuple(group for region in views for group in _security_groups(region)),
+            instances=tuple(instance for region in views for instance in _instances(region)),
+            gaps=tuple(gap for region in views for gap in _gaps(region)),
         )
     except (KeyError, TypeError, AttributeError, ValueError) as error:
-        raise ProvisionError(f"what AWS has answered cannot be understood: {error!r}") from error
+        raise ProvisionError(f"cannot parse the AWS response: {error!r}") from error
 
 
-def _checked(plan: RegionPlan, answers: Mapping[str, Sequence[Json]]) -> _Region:
+def _checked(plan: RegionPlan, responses: Mapping[str, Sequence[Json]]) -> _Region:
     for kind, command in COMMANDS.items():
-        if kind not in answers:
+        if kind not in responses:
             raise ProvisionError(
-                f"the list {kind} is missing", where=plan.name, remedy=f"add what `aws ec2 {command}` writes"
+                f"the list {kind} is missing", where=plan.name, remedy=f"add the output of `aws ec2 {command}`"
             )
-    region = _Region(plan, answers)
+    region = _Region(plan, responses)
     if not region.vpcs:
         raise ProvisionError(
-            "no VPC there has to do with the plan",
+            "no VPC matches the plan",
             where=plan.name,
-            expected=f"one that holds the node subnet {plan.node_cidr}",
-            observed=", ".join(str(vpc["CidrBlock"]) for vpc in answers["Vpcs"]) or "none",
-            cause="the answers are those of another region or account",
+            expected=f"a VPC that contains the node subnet {plan.node_cidr}",
+            observed=", ".join(str(vpc["CidrBlock"]) for vpc in responses["Vpcs"]) or "none",
+            cause="the responses are from another region or account",
         )
     return region
 
 
 def _associated(associations: Sequence[Json], state: str = "AssociationState") -> list[Json]:
-    """Those in effect: AWS goes on listing associations that were removed or have failed."""
+    """Drop removed and failed associations, which AWS continues to list."""
     return [each for each in associations if each.get(state, {}).get("State", "associated") == "associated"]
 
 
 def _networks(region: _Region) -> Iterator[Network]:
     for vpc, cidr in region.vpcs.items():
-        own = (region.subnets.get(subnet["SubnetId"]) for subnet in region.of("Subnets") if subnet["VpcId"] == vpc)
-        yield Network(region.name, cidr, tuple(subnet for subnet in own if subnet and subnet.subnet_of(cidr)))
+        subnets = (region.subnets.get(subnet["SubnetId"]) for subnet in region.of("Subnets") if subnet["VpcId"] == vpc)
+        yield Network(region.name, cidr, tuple(subnet for subnet in subnets if subnet and subnet.subnet_of(cidr)))
 
 
 def _route_tables(region: _Region) -> Iterator[RouteTable]:
-    """With the subnets that use them: the main table serves those that have none of their own."""
+    """Yield the route tables. Subnets without an explicit association use the main table."""
     tables = region.of("RouteTables")
-    own = {link["SubnetId"] for table in tables for link in _associated(table["Associations"]) if "SubnetId" in link}
+    explicit = {
+        link["SubnetId"] for table in tables for link in _associated(table["Associations"]) if "SubnetId" in link
+    }
     for table in tables:
         links = _associated(table["Associations"])
         served = [link["SubnetId"] for link in links if "SubnetId" in link]
@@ -178,7 +174,7 @@ def _route_tables(region: _Region) -> Iterator[RouteTable]:
             served += [
                 subnet["SubnetId"]
                 for subnet in region.of("Subnets")
-                if subnet["VpcId"] == table["VpcId"] and subnet["SubnetId"] not in own
+                if subnet["VpcId"] == table["VpcId"] and subnet["SubnetId"] not in explicit
             ]
         yield RouteTable(
             region.name,
@@ -188,9 +184,9 @@ def _route_tables(region: _Region) -> Iterator[RouteTable]:
         )
 
 
-def _routes(routes: Sequence[Json], machines: Sequence[Json]) -> Iterator[CloudRoute]:
-    """IPv4 routes. An instance is named by its private address, as Azure does and as a Node object does."""
-    addresses = {machine["InstanceId"]: machine["PrivateIpAddress"] for machine in machines}
+def _routes(routes: Sequence[Json], instances: Sequence[Json]) -> Iterator[CloudRoute]:
+    """Yield IPv4 routes. Instance targets are identified by private IP, as in Azure and in Node objects."""
+    addresses = {instance["InstanceId"]: instance["PrivateIpAddress"] for instance in instances}
     for route in routes:
         if destination := route.get("DestinationCidrBlock"):
             target, via = _target(route)
@@ -207,20 +203,20 @@ def _target(route: Json) -> tuple[RouteTarget, str]:
         return RouteTarget.INTERNET, gateway
     if peering := route.get("VpcPeeringConnectionId"):
         return RouteTarget.PEERING, peering
-    if machine := route.get("InstanceId") or route.get("NetworkInterfaceId"):
-        return RouteTarget.INSTANCE, machine
+    if instance := route.get("InstanceId") or route.get("NetworkInterfaceId"):
+        return RouteTarget.INSTANCE, instance
     return RouteTarget.GATEWAY, next((route[kind] for kind in GATEWAYS if route.get(kind)), "of an unknown kind")
 
 
-def _peering_ends(region: _Region, homes: Mapping[str, tuple[str, IPv4Network]]) -> Iterator[PeeringEnd]:
-    """AWS does not tell the other network's range before the peering is accepted."""
+def _peering_ends(region: _Region, vpc_regions: Mapping[str, tuple[str, IPv4Network]]) -> Iterator[PeeringEnd]:
+    """Yield this region's side of each peering. AWS omits the accepter's CIDR until the peering is accepted."""
     for peering in region.answers["VpcPeeringConnections"]:
         sides = peering["RequesterVpcInfo"], peering["AccepterVpcInfo"]
         state = peering["Status"]["Code"]
-        for own, other in (sides, sides[::-1]):
-            if own["VpcId"] in region.vpcs:
-                cidr = other.get("CidrBlock")
-                peer, network = homes.get(other["VpcId"], ("", IPv4Network(cidr) if cidr else None))
+        for local, remote in (sides, sides[::-1]):
+            if local["VpcId"] in region.vpcs:
+                cidr = remote.get("CidrBlock")
+                peer, network = vpc_regions.get(remote["VpcId"], ("", IPv4Network(cidr) if cidr else None))
                 yield PeeringEnd(
                     region=region.name,
                     name=peering["VpcPeeringConnectionId"],
@@ -250,62 +246,63 @@ def _security_groups(region: _Region) -> Iterator[SecurityGroup]:
 
 
 def _group_name(group: Json) -> str:
-    """What people call it, and what tells it from that of another VPC."""
+    """Append the id, because group names are unique only within a VPC."""
     return f"{group['GroupName']} ({group['GroupId']})"
 
 
 def _rules(region: _Region, permission: Json) -> Iterator[SecurityRule]:
-    """A rule for each source that a permission names."""
+    """Yield one rule per source of an IpPermissions item."""
     protocol = permission["IpProtocol"]
     if protocol in ICMP_V6:
         return
     number = None if protocol == EVERY_PROTOCOL else PROTOCOLS.get(protocol) or int(protocol)
     first, last = permission.get("FromPort", -1), permission.get("ToPort", -1)
-    some_ports = number in (TCP, UDP) and (first, last) not in ((-1, -1), (0, LAST_PORT))
+    has_port_range = number in (TCP, UDP) and (first, last) not in ((-1, -1), (0, LAST_PORT))
     for source in (*permission["IpRanges"], *permission.get("UserIdGroupPairs", ())):
         cidr = source.get("CidrIp")
-        if ranges := (IPv4Network(cidr),) if cidr else tuple(region.members(source["GroupId"])):
+        if cidrs := (IPv4Network(cidr),) if cidr else tuple(region.members(source["GroupId"])):
             yield SecurityRule(
                 name=source.get("Description")
                 or f"{'all' if number is None else protocol} from {cidr or source['GroupId']}",
                 allow=True,
                 protocol=number,
-                sources=ranges,
-                ports=(max(first, 1), max(last, 1)) if some_ports else None,
+                sources=cidrs,
+                ports=(max(first, 1), max(last, 1)) if has_port_range else None,
                 icmp=(first, None if last == -1 else last) if number == ICMP and first != -1 else None,
             )
 
 
 def _instances(region: _Region) -> Iterator[Instance]:
-    """The machines in the node subnet."""
-    for machine in region.machines:
-        address, public = IPv4Address(machine["PrivateIpAddress"]), machine.get("PublicIpAddress")
+    for instance in region.machines:
+        address, public = IPv4Address(instance["PrivateIpAddress"]), instance.get("PublicIpAddress")
         if address not in region.plan.node_cidr:
             continue
-        checked = machine.get("SourceDestCheck")
+        checked = instance.get("SourceDestCheck")
         yield Instance(
             region=region.name,
-            node=next((tag["Value"] for tag in machine.get("Tags", ()) if tag["Key"] == "Name"), machine["InstanceId"]),
+            node=next(
+                (tag["Value"] for tag in instance.get("Tags", ()) if tag["Key"] == "Name"), instance["InstanceId"]
+            ),
             address=address,
             public_address=IPv4Address(public) if public else None,
             ip_forwarding=None if checked is None else not checked,
-            groups=tuple(_group_name(group) for group in machine["SecurityGroups"]),
+            groups=tuple(_group_name(group) for group in instance["SecurityGroups"]),
         )
 
 
 def _gaps(region: _Region) -> Iterator[Gap]:
-    """Prefix lists that routes and rules name: their addresses are nowhere among the answers."""
-    named = [
+    """Report references to prefix lists, whose entries are not queried."""
+    references = [
         ("route_tables", f"route table {table['RouteTableId']}", route["DestinationPrefixListId"])
         for table in region.of("RouteTables")
         for route in table["Routes"]
         if route.get("DestinationPrefixListId") and not route.get("GatewayId", "").startswith(ENDPOINT)
     ]
-    named += [
-        ("security_groups", f"security group {_group_name(group)}", prefixes["PrefixListId"])
+    references += [
+        ("security_groups", f"security group {_group_name(group)}", prefix_list["PrefixListId"])
         for group in region.of("SecurityGroups")
         for permission in group["IpPermissions"]
-        for prefixes in permission.get("PrefixListIds", ())
+        for prefix_list in permission.get("PrefixListIds", ())
     ]
-    for part, where, prefixes in named:
-        yield Gap(region.name, where, f"it names prefix list {prefixes}, whose addresses nobody has told", (part,))
+    for part, where, prefix_list in references:
+        yield Gap(region.name, where, f"it references prefix list {prefix_list}, whose CIDRs are unknown", (part,))

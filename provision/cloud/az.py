@@ -54,14 +54,16 @@ class Az:
             ProvisionError: it failed.
         """
         common = ["--subscription", self.subscription, "--output", "json", "--only-show-errors"]
-        done = self.step.run(["az", *arguments, *common], check=False, log_stdout=False)
-        if done.returncode == 0:
-            return json.loads(done.stdout) if done.stdout.strip() else None
-        if ignore and re.search(ignore, done.stderr):
+        result = self.step.run(["az", *arguments, *common], check=False, log_stdout=False)
+        if result.returncode == 0:
+            return json.loads(result.stdout) if result.stdout.strip() else None
+        if ignore and re.search(ignore, result.stderr):
             return None
         # The reason may be anywhere: nested in a deployment's details, or in a traceback (Azure/azure-cli#32952).
         reason, (what, remedy) = next(
-            (found[0], advice) for codes, advice in _ADVICE.items() if (found := re.search(f"({codes}).*", done.stderr))
+            (match[0], advice)
+            for codes, advice in _ADVICE.items()
+            if (match := re.search(f"({codes}).*", result.stderr))
         )
         command = " ".join(takewhile(lambda word: not word.startswith("-"), arguments))
         raise ProvisionError(what, where=f"az {command}", observed=reason[:_EXCERPT], remedy=remedy)

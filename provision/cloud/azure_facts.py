@@ -1,8 +1,7 @@
-"""What `az network` answers, as the facts that judges read.
+"""Convert `az network` output to VNet facts. IPv6 is ignored.
 
-Azure tells the routes of a subnet only by a machine that runs there, and slowly. So they are worked out as Azure does:
-its own routes, those of the peerings, and over them those of the subnet's route table. Whatever speaks of IPv6 is left
-out.
+Azure's effective-routes API is slow and needs a running VM, so routes are computed here: system routes, then peering
+routes, overridden by user-defined routes.
 """
 
 from __future__ import annotations
@@ -33,13 +32,13 @@ from provision.cloud.responses import Member, planned_range, whereabouts
 from provision.errors import ProvisionError
 
 KINDS = ("vnet", "nsg", "nic", "public-ip", "route-table")
-"""What is needed, as `az network` calls it."""
+"""The required resource types, by their `az network` names."""
 
 CONNECTED = "Connected"
 GATEWAY_SUBNET = "GatewaySubnet"
-"""What Azure wants the subnet of VPN and ExpressRoute gateways to be called."""
+"""The mandatory name of the subnet for VPN and ExpressRoute gateways."""
 
-AZURES_OWN = {"name": "of Azure itself", "routes": ()}
+AZURES_OWN = {"name": "(system routes)", "routes": ()}
 """The route table of subnets that have none."""
 
 ANY = "*"
@@ -59,7 +58,7 @@ Json = Mapping[str, Any]
 
 @dataclass(frozen=True)
 class _Node:
-    """A machine's address, with all that is attached to it. `groups` are ids of network security groups."""
+    """A VM's primary IP configuration. `groups` are NSG ids."""
 
     name: str
     address: IPv4Address
@@ -70,12 +69,12 @@ class _Node:
 
 @dataclass(frozen=True)
 class _Region:
-    """What is about one region.
+    """One region's view of the subscription.
 
     Attributes:
-        lists: all that Azure has answered, by kind and id.
-        vnets: by id, the range that each VNet of the region has in common with the plan.
-        homes: the plan's regions by the ids of their VNets.
+        resources: all resources, by kind and id.
+        vnets: the CIDR that overlaps the plan, by id of the region's VNets.
+        vnet_regions: the planned regions, by VNet id.
     """
 
     plan: RegionPlan
@@ -85,22 +84,19 @@ class _Region:
 
     @property
     def name(self) -> str:
-        """The region's."""
         return self.plan.name
 
     @cached_property
     def subnets(self) -> dict[str, Json]:
-        """Those of the region's VNets, by id."""
         return {_id(subnet): subnet for vnet in self.vnets for subnet in self.lists["vnet"][vnet]["subnets"]}
 
     @cached_property
     def peerings(self) -> list[Json]:
-        """The region's ends of them."""
         return [peering for vnet in self.vnets for peering in self.lists["vnet"][vnet]["virtualNetworkPeerings"]]
 
     @cached_property
     def interfaces(self) -> list[tuple[Json, Json]]:
-        """Network interfaces of machines in the VNets, with each of their configurations."""
+        """(NIC, IPv4 configuration) pairs of the VMs in the region's VNets."""
         return [
             (nic, configuration)
             for nic in self.lists["nic"].values()
@@ -111,7 +107,7 @@ class _Region:
 
     @cached_property
     def nodes(self) -> list[_Node]:
-        """The machines in the node subnet. Further addresses of an interface are those of pods."""
+        """The VMs in the node subnet. Secondary IP configurations belong to pods."""
         return [
             _node(self, nic, configuration)
             for nic, configuration in self.interfaces
@@ -130,10 +126,10 @@ class _Region:
 
     @cached_property
     def inside(self) -> tuple[IPv4Network, ...]:
-        """What the tag VirtualNetwork stands for.
+        """The CIDRs of the VirtualNetwork service tag.
 
-        Azure adds what is routed to an appliance, be it everything. The other regions' networks are in it only if they
-        are peered; here they always are, so that a missing peering is not told as closed ports too.
+        Azure includes prefixes routed to a virtual appliance, even 0.0.0.0/0. Unlike Azure, this also includes unpeered
+        regions, so that a missing peering is not reported as closed ports too.
         """
         peers = [peering for peering in self.peerings if peering["peeringState"] == CONNECTED]
         return tuple(
@@ -152,7 +148,7 @@ class _Region:
         )
 
     def sources(self, prefix: str) -> tuple[IPv4Network, ...] | None:
-        """The ranges that a rule's prefix or tag stands for; None for a tag of which nothing is known."""
+        """Resolve an address prefix or service tag to CIDRs; None for an unknown tag."""
         match prefix.lower():
             case "*" | "any":
                 return (ANYWHERE,)
@@ -168,8 +164,8 @@ class _Region:
             return None
 
     def members(self, group: str) -> Iterator[IPv4Network]:
-        """Where the machines of an application security group are."""
-        everybody = (
+        """Resolve an application security group to CIDRs."""
+        candidates = (
             Member(
                 IPv4Address(configuration["privateIPAddress"]),
                 _id(configuration["subnet"]),
@@ -177,67 +173,63 @@ class _Region:
             )
             for _, configuration in self.interfaces
         )
-        cidrs = {name: ranges[0] for name, subnet in self.subnets.items() if (ranges := _ranges(subnet))}
-        return whereabouts(group, everybody, cidrs)
+        cidrs = {name: prefixes[0] for name, subnet in self.subnets.items() if (prefixes := _ranges(subnet))}
+        return whereabouts(group, candidates, cidrs)
 
 
-def networks_of(regions: Sequence[RegionPlan], answers: Mapping[str, Sequence[Json]]) -> Networks:
-    """The facts of all regions.
-
-    Args:
-        regions: the plan's.
-        answers: all that there are of each of `KINDS`.
+def networks_of(regions: Sequence[RegionPlan], responses: Mapping[str, Sequence[Json]]) -> Networks:
+    """Build the facts from the subscription's resources of each of `KINDS`.
 
     Raises:
-        ProvisionError: an answer is not what Azure writes, or knows no network of a region.
+        ProvisionError: a response is malformed, or no VNet matches a region.
     """
     try:
-        lists = {kind: {_id(item): item for item in answers[kind]} for kind in KINDS}
-        vnets = {region.name: _vnets(region, lists["vnet"]) for region in regions}
-        homes = {vnet: region for region in regions for vnet in vnets[region.name]}
-        read = [_Region(region, lists, vnets[region.name], homes) for region in regions]
+        resources = {kind: {_id(item): item for item in responses[kind]} for kind in KINDS}
+        vnets = {region.name: _vnets(region, resources["vnet"]) for region in regions}
+        vnet_regions = {vnet: region for region in regions for vnet in vnets[region.name]}
+        views = [_Region(region, resources, vnets[region.name], vnet_regions) for region in regions]
         return Networks(
-            networks=tuple(network for region in read for network in _networks(region)),
-            route_tables=tuple(table for region in read for table in _route_tables(region)),
-            peerings=tuple(_peering_end(region, peering) for region in read for peering in region.peerings),
-            security_groups=tuple(group for region in read for group in _security_groups(region)),
-            instances=tuple(instance for region in read for instance in _instances(region)),
-            gaps=tuple(gap for region in read for gap in (*_hidden_routes(region), *_hidden_rules(region))),
+            networks=tuple(network for region in views for network in _networks(region)),
+            route_tables=tuple(table for region in views for table in _route_tables(region)),
+            peerings=tuple(_peering_end(region, peering) for region in views for peering in region.peerings),
+            security_groups=tuple(group for region in views for group in _security_groups(region)),
+            instances=tuple(instance for region in views for instance in _instances(region)),
+            gaps=tuple(gap for region in views for gap in (*_hidden_routes(region), *_hidden_rules(region))),
         )
     except (KeyError, TypeError, AttributeError, ValueError, IndexError) as error:
-        raise ProvisionError(f"what Azure has answered cannot be understood: {error!r}") from error
+        raise ProvisionError(f"cannot parse the Azure response: {error!r}") from error
 
 
 def _vnets(plan: RegionPlan, vnets: Mapping[str, Json]) -> dict[str, IPv4Network]:
-    """The region's, with the range that is meant. Of several that match, those in a location of the region's name."""
-    found = {
-        name: common for name, vnet in vnets.items() if (common := planned_range(plan, _ranges(vnet["addressSpace"])))
+    """Return {VNet id: CIDR} of the VNets that match the plan, preferring those whose location is the region's name."""
+    matches = {
+        name: overlap for name, vnet in vnets.items() if (overlap := planned_range(plan, _ranges(vnet["addressSpace"])))
     }
-    if not found:
-        there = [str(cidr) for vnet in vnets.values() for cidr in _ranges(vnet["addressSpace"])]
+    if not matches:
+        available = [str(cidr) for vnet in vnets.values() for cidr in _ranges(vnet["addressSpace"])]
         raise ProvisionError(
-            "no VNet has to do with the plan",
+            "no VNet matches the plan",
             where=plan.name,
-            expected=f"one that holds the node subnet {plan.node_cidr}",
-            observed=", ".join(there) or "none",
+            expected=f"a VNet that contains the node subnet {plan.node_cidr}",
+            observed=", ".join(available) or "none",
             cause="az is set to another subscription, or may not read this one",
             remedy="see `az account show`, and choose with `az account set --subscription NAME`",
         )
-    return {name: cidr for name, cidr in found.items() if vnets[name]["location"] == plan.name} or found
+    return {name: cidr for name, cidr in matches.items() if vnets[name]["location"] == plan.name} or matches
 
 
 def _networks(region: _Region) -> Iterator[Network]:
     for vnet, cidr in region.vnets.items():
-        own = (each for subnet in region.lists["vnet"][vnet]["subnets"] for each in _ranges(subnet))
-        yield Network(region.name, cidr, tuple(subnet for subnet in own if subnet.subnet_of(cidr)))
+        subnets = (each for subnet in region.lists["vnet"][vnet]["subnets"] for each in _ranges(subnet))
+        yield Network(region.name, cidr, tuple(subnet for subnet in subnets if subnet.subnet_of(cidr)))
 
 
 def _route_tables(region: _Region) -> Iterator[RouteTable]:
-    """One for each that subnets have of their own, and one for all others."""
+    """Yield each user-defined route table, and the system routes for subnets without one."""
     for vnet in (region.lists["vnet"][vnet] for vnet in region.vnets):
-        for own in dict.fromkeys(_id(subnet.get("routeTable")) for subnet in vnet["subnets"]):
-            table: Json = region.lists["route-table"][own] if own else AZURES_OWN
-            served = (subnet for subnet in vnet["subnets"] if _id(subnet.get("routeTable")) == own)
+        for table_id in dict.fromkeys(_id(subnet.get("routeTable")) for subnet in vnet["subnets"]):
+            table: Json = region.lists["route-table"][table_id] if table_id else AZURES_OWN
+            served = (subnet for subnet in vnet["subnets"] if _id(subnet.get("routeTable")) == table_id)
             yield RouteTable(
                 region.name,
                 table["name"],
@@ -246,23 +238,23 @@ def _route_tables(region: _Region) -> Iterator[RouteTable]:
             )
 
 
-def _routes(vnet: Json, own: Iterable[Json]) -> Iterable[CloudRoute]:
-    """Later ones take the place of earlier ones to the same destination."""
-    found = [CloudRoute(ANYWHERE, RouteTarget.INTERNET)]
-    found += [CloudRoute(cidr, RouteTarget.NOWHERE) for cidr in UNUSED_PRIVATE]
-    found += [CloudRoute(cidr, RouteTarget.LOCAL) for cidr in _ranges(vnet["addressSpace"])]
-    found += [
+def _routes(vnet: Json, user_routes: Iterable[Json]) -> Iterable[CloudRoute]:
+    """Compute the effective routes; a later route overrides an earlier one to the same destination."""
+    routes = [CloudRoute(ANYWHERE, RouteTarget.INTERNET)]
+    routes += [CloudRoute(cidr, RouteTarget.NOWHERE) for cidr in UNUSED_PRIVATE]
+    routes += [CloudRoute(cidr, RouteTarget.LOCAL) for cidr in _ranges(vnet["addressSpace"])]
+    routes += [
         CloudRoute(cidr, RouteTarget.PEERING, peering["name"])
         for peering in vnet["virtualNetworkPeerings"]
         if peering["peeringState"] == CONNECTED
         for cidr in _ranges(peering["remoteAddressSpace"])
     ]
-    found += [
+    routes += [
         CloudRoute(cidr, _target(route), route.get("nextHopIpAddress") or "")
-        for route in own
+        for route in user_routes
         for cidr in _ranges(route)
     ]
-    return {route.destination: route for route in found}.values()
+    return {route.destination: route for route in routes}.values()
 
 
 def _target(route: Json) -> RouteTarget:
@@ -270,15 +262,15 @@ def _target(route: Json) -> RouteTarget:
 
 
 def _peering_end(region: _Region, peering: Json) -> PeeringEnd:
-    """The other network's range is the one that was peered: Azure does not follow when it grows."""
+    """Use the address space as it was peered: Azure does not sync later changes automatically."""
     peer = region.homes.get(_id(peering["remoteVirtualNetwork"]))
-    ranges = _ranges(peering["remoteAddressSpace"])
+    prefixes = _ranges(peering["remoteAddressSpace"])
     state = peering["peeringState"]
     return PeeringEnd(
         region=region.name,
         name=peering["name"],
         peer_region=peer.name if peer else "",
-        peer_network=(peer and planned_range(peer, ranges)) or next(iter(ranges), None),
+        peer_network=(peer and planned_range(peer, prefixes)) or next(iter(prefixes), None),
         active=state == CONNECTED,
         state=state,
         allows_traffic=peering.get("allowVirtualNetworkAccess"),
@@ -287,7 +279,7 @@ def _peering_end(region: _Region, peering: Json) -> PeeringEnd:
 
 
 def _node(region: _Region, nic: Json, configuration: Json) -> _Node:
-    """Both the subnet's and the interface's security group guard it."""
+    """Build a node with both the subnet's and the NIC's NSG."""
     subnet = region.subnets[_id(configuration["subnet"])]
     groups = (_id(holder.get("networkSecurityGroup")) for holder in (subnet, nic))
     public = region.lists["public-ip"].get(_id(configuration.get("publicIPAddress")), {}).get("ipAddress")
@@ -313,13 +305,13 @@ def _instances(region: _Region) -> Iterator[Instance]:
 
 
 def _groups(region: _Region) -> dict[str, Json]:
-    """The network security groups that guard nodes, by id, as far as Azure has told them."""
+    """Return the NSGs attached to nodes, by id, omitting those that az did not list."""
     used = dict.fromkeys(group for node in region.nodes for group in node.groups)
     return {group: region.lists["nsg"][group] for group in used if group in region.lists["nsg"]}
 
 
 def _group_name(group: str) -> str:
-    """With the resource group, outside of which the name may be another's too."""
+    """Prefix the resource group, within which NSG names are unique."""
     parts = group.split("/")
     return f"{parts[4]}/{parts[-1]}"
 
@@ -343,16 +335,16 @@ def _inbound(rules: Iterable[Json]) -> Iterator[Json]:
 
 
 def _security_rules(region: _Region, group: str, rule: Json, *, builtin: bool) -> Iterator[SecurityRule]:
-    """A rule for each range of ports.
+    """Yield one rule per destination port range.
 
-    One that is for some nodes or source ports only (`_hidden_rules` tells them) lets in, but keeps nothing out.
+    A rule limited to some nodes or source ports is kept if it allows and dropped if it denies. `_rule_gaps` reports it.
     """
     allow = rule["access"].lower() == "allow"
-    guarded = _guarded(region, group, rule)
+    matches = _guarded(region, group, rule)
     sources = [cidr for prefix in _either(rule, "sourceAddressPrefix") for cidr in region.sources(prefix) or ()]
     for members in rule.get("sourceApplicationSecurityGroups") or ():
         sources += region.members(_id(members))
-    if not sources or not any(guarded) or not (allow or _is_whole(rule, guarded)):
+    if not sources or not any(matches) or not (allow or _is_whole(rule, matches)):
         return
     protocol = PROTOCOLS[rule["protocol"].lower()]
     for ports in _either(rule, "destinationPortRange"):
@@ -370,61 +362,61 @@ def _security_rules(region: _Region, group: str, rule: Json, *, builtin: bool) -
 
 
 def _guarded(region: _Region, group: str, rule: Json) -> list[bool]:
-    """For each node that the group guards, whether the rule is for packets to it."""
-    ranges = [cidr for prefix in _either(rule, "destinationAddressPrefix") for cidr in region.sources(prefix) or ()]
+    """Return, for each node of the NSG, whether it matches the rule's destination."""
+    prefixes = [cidr for prefix in _either(rule, "destinationAddressPrefix") for cidr in region.sources(prefix) or ()]
     for members in rule.get("destinationApplicationSecurityGroups") or ():
-        ranges += region.members(_id(members))
-    return [any(node.address in cidr for cidr in ranges) for node in region.nodes if group in node.groups]
+        prefixes += region.members(_id(members))
+    return [any(node.address in cidr for cidr in prefixes) for node in region.nodes if group in node.groups]
 
 
-def _is_whole(rule: Json, guarded: Iterable[bool]) -> bool:
-    return all(guarded) and ANY in _either(rule, "sourcePortRange")
+def _is_whole(rule: Json, matches: Iterable[bool]) -> bool:
+    return all(matches) and ANY in _either(rule, "sourcePortRange")
 
 
 def _hidden_rules(region: _Region) -> Iterator[Gap]:
-    """What rules look at that the facts have no word for, or that Azure has not told."""
+    """Report rules with unknown service tags, or with conditions that the facts cannot represent."""
     for name, group in _groups(region).items():
         for rule in _inbound(group["securityRules"]):
             unknown = [prefix for prefix in _either(rule, "sourceAddressPrefix") if region.sources(prefix) is None]
-            guarded = _guarded(region, name, rule)
+            matches = _guarded(region, name, rule)
             if unknown:
-                why = f"it names {', '.join(unknown)}, whose addresses nobody has told"
-            elif any(guarded) and not _is_whole(rule, guarded):
-                why = "it is for some nodes or source ports only"
+                reason = f"it references {', '.join(unknown)}, whose CIDRs are unknown"
+            elif any(matches) and not _is_whole(rule, matches):
+                reason = "it applies only to some nodes or source ports"
             else:
                 continue
             where = f"security group {_group_name(name)}, rule {rule['name']}"
-            yield Gap(region.name, where, why, ("security_groups",))
+            yield Gap(region.name, where, reason, ("security_groups",))
 
 
 def _hidden_routes(region: _Region) -> Iterator[Gap]:
-    """A gateway may have learned a default route, unless the route table overrules that or keeps it out."""
+    """Report that a gateway may propagate a default route, unless the route table overrides or disables it."""
     gateways = any(subnet["name"] == GATEWAY_SUBNET for subnet in region.subnets.values())
-    borrowed = any(peering.get("useRemoteGateways") for peering in region.peerings)
+    remote_gateways = any(peering.get("useRemoteGateways") for peering in region.peerings)
     table = region.node_table
-    decided = table.get("disableBgpRoutePropagation") or any(ANYWHERE in _ranges(route) for route in table["routes"])
-    if (gateways or borrowed) and not decided:
+    overridden = table.get("disableBgpRoutePropagation") or any(ANYWHERE in _ranges(route) for route in table["routes"])
+    if (gateways or remote_gateways) and not overridden:
         yield Gap(
             region.name,
             "the default route",
-            "a VPN or ExpressRoute gateway may have brought another one; a route of your own to 0.0.0.0/0 would decide",
+            "a VPN or ExpressRoute gateway may propagate one; a user-defined route to 0.0.0.0/0 would override it",
             ("gateways",),
         )
 
 
 def _id(resource: Json | None) -> str:
-    """Azure does not write an id alike everywhere: upper and lower case differ. Empty where there is no resource."""
+    """Return the id in lower case, because Azure's casing is inconsistent; "" for no resource."""
     return str(resource["id"]).lower() if resource else ""
 
 
 def _either(item: Json, key: str) -> list[str]:
-    """What Azure has under a key or, where it is several, under the plural."""
+    """Return the values of both the singular and the plural form of a key."""
     plural = f"{key}es" if key.endswith("x") else f"{key}s"
     return [value for value in (item.get(key), *(item.get(plural) or ())) if value]
 
 
 def _ranges(item: Json) -> list[IPv4Network]:
-    """Those of an address space, a subnet or a route; none for a route to a service of Azure, which goes by a tag."""
+    """Return the IPv4 prefixes of an address space, subnet or route, skipping service tags."""
     return list(_parsed(prefix for prefix in _either(item, "addressPrefix") if prefix[0].isdigit()))
 
 
@@ -432,8 +424,12 @@ def _parsed(prefixes: Iterable[str]) -> Iterator[IPv4Network]:
     return (IPv4Network(prefix, strict=False) for prefix in prefixes if ":" not in prefix)
 
 
-def _all_but(ranges: Iterable[IPv4Network]) -> tuple[IPv4Network, ...]:
-    left = [ANYWHERE]
-    for taken in collapse_addresses(ranges):
-        left = [rest for part in left for rest in (part.address_exclude(taken) if taken.subnet_of(part) else [part])]
-    return tuple(left)
+def _all_but(prefixes: Iterable[IPv4Network]) -> tuple[IPv4Network, ...]:
+    remaining = [ANYWHERE]
+    for excluded in collapse_addresses(prefixes):
+        remaining = [
+            rest
+            for part in remaining
+            for rest in (part.address_exclude(excluded) if excluded.subnet_of(part) else [part])
+        ]
+    return tuple(remaining)

@@ -1,4 +1,4 @@
-"""The clouds that can be asked what they say of their networks."""
+"""Query AWS or Azure for the VPC facts of the planned regions."""
 
 from __future__ import annotations
 
@@ -9,20 +9,19 @@ from analysis.facts import Networks
 from provision.cloud.tags import ENVIRONMENT_TAG
 
 ANSWERING = ("aws", "azure")
-"""Their names in the environment file."""
 
 
 def ask_cloud(cloud: str, regions: Sequence[RegionPlan], *, subscription: str = "", provisioned: str = "") -> Networks:
-    """What the cloud says of the regions' networks now.
+    """Return the current VPC facts from the cloud API.
 
     Args:
-        cloud: one of `ANSWERING`.
-        regions: the plan's.
+        cloud: one of `SUPPORTED_CLOUDS`.
+        regions: the planned regions.
         subscription: on Azure; by default that of `az account show`.
-        provisioned: the environment's name if we created it. Other networks with the same CIDRs are then ignored.
+        provisioned: the environment's name if meshproof created it. Other VPCs with the same CIDRs are then ignored.
 
     Raises:
-        ProvisionError: it cannot be asked, or knows none of these networks.
+        ProvisionError: the query failed, or no VPC matches a region.
     """
     if cloud == "azure":
         from provision.cloud import azure, azure_facts
@@ -33,7 +32,7 @@ def ask_cloud(cloud: str, regions: Sequence[RegionPlan], *, subscription: str = 
         return azure_facts.networks_of(regions, lists)
     from provision.cloud import aws, aws_facts, ec2
 
-    answers = aws.ask_aws([region.name for region in regions])
-    for lists in answers.values() if provisioned else ():
+    responses = aws.ask_aws([region.name for region in regions])
+    for lists in responses.values() if provisioned else ():
         lists["Vpcs"] = [vpc for vpc in lists["Vpcs"] if ec2.tags_of(vpc).get(ENVIRONMENT_TAG) == provisioned]
-    return aws_facts.networks_of(regions, answers)
+    return aws_facts.networks_of(regions, responses)

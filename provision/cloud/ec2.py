@@ -69,19 +69,19 @@ class AwsError(ProvisionError):
         super().__init__(what, where=operation, observed=f"{code}: {message}", remedy=remedy)
 
     def matches(self, codes: str) -> bool:
-        """Whether the code matches a regular expression."""
+        """Return whether the code matches a regular expression."""
         return re.fullmatch(codes, self.code) is not None
 
 
 @cache
 def client(service: str, region: str) -> Any:
-    """A boto3 client. Clients are thread-safe; sessions are not."""
+    """Return a boto3 client. Clients are thread-safe; sessions are not."""
     with _session_lock:
         return _session().client(service, region_name=region, config=_CONFIG)
 
 
 def tags_of(item: Mapping[str, Any]) -> dict[str, str]:
-    """The tags of a described resource."""
+    """Return the tags of a described resource."""
     return {tag["Key"]: tag["Value"] for tag in item.get("Tags") or item.get("TagSet") or ()}
 
 
@@ -139,7 +139,7 @@ class Ec2:
         )(attempt)
 
     def describe(self, plural: str, filters: Mapping[str, str] | None = None, **parameters: Any) -> list[Json]:
-        """The items of `describe_<plural>`; instances without their reservations."""
+        """Return the items of `describe_<plural>`; instances without their reservations."""
         if filters:
             parameters["Filters"] = [{"Name": name, "Values": [value]} for name, value in filters.items()]
         response = self.call(f"describe_{plural}", **parameters)
@@ -159,7 +159,7 @@ class Ec2:
             )
 
     def states(self, instances: list[str]) -> dict[str, str]:
-        """The state of each instance, by id."""
+        """Return the state of each instance, by id."""
         return {each["InstanceId"]: each["State"]["Name"] for each in self.describe("instances", InstanceIds=instances)}
 
     def wait_for_state(self, instances: list[str], *states: str) -> None:
@@ -174,8 +174,8 @@ class Ec2:
             states = self.states(instances)
             if stopped := [instance for instance, state in states.items() if state == "stopped"]:
                 self.call("start_instances", InstanceIds=stopped)
-            elif gone := [instance for instance, state in states.items() if state == "terminated"]:
-                raise ProvisionError(f"{', '.join(gone)} terminated", remedy="the EC2 console shows the reason")
+            elif terminated := [instance for instance, state in states.items() if state == "terminated"]:
+                raise ProvisionError(f"{', '.join(terminated)} terminated", remedy="the EC2 console shows the reason")
             return set(states.values()) == {"running"}
 
         self.step.wait_for(f"{', '.join(instances)} to be running", running, interval=5)

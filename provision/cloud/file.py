@@ -20,34 +20,33 @@ if TYPE_CHECKING:
     from provision.environment.model import Environment
 
 
-def cloud_file_of(environment: Environment, answers: Mapping[str, Path]) -> str:
-    """The text of such a file, from what the environment's cloud answers.
+def cloud_file_of(environment: Environment, saved: Mapping[str, Path]) -> str:
+    """Return the cloud facts file as JSON text.
 
     Args:
-        environment: whose cloud it is.
-        answers: for each region a file of what `aws ec2 describe-...` has written, one answer after the other; the
-            cloud is asked where there are none.
+        environment: selects the cloud and the regions.
+        saved: by region, a file of concatenated `aws ec2 describe-...` output. If empty, the cloud API is queried.
 
     Raises:
-        ProvisionError: the cloud cannot be asked, or a file cannot be read or is not what AWS writes.
+        ProvisionError: the query failed, or a file is unreadable or malformed.
     """
     regions = environment.plan().regions
     if environment.cloud not in ANSWERING:
         raise ProvisionError(
-            f"the cloud of {environment.name} cannot be asked",
+            f"the cloud of {environment.name} cannot be queried",
             expected="underlay.cloud to be aws or azure",
             remedy="write the file by hand, as docs/guides/cloud-facts.md explains",
         )
-    if not answers:
+    if not saved:
         return _written(ask_cloud(environment.cloud, regions))
     if environment.cloud != "aws":
-        raise ProvisionError("only answers of AWS are read from files", remedy="name none, and az is asked")
-    lists: dict[str, dict[str, list[Any]]] = {}
-    for region, path in answers.items():
+        raise ProvisionError("saved responses are supported for AWS only", remedy="omit the files to query Azure")
+    resources: dict[str, dict[str, list[Any]]] = {}
+    for region, path in saved.items():
         if region not in (known := [each.name for each in regions]):
-            raise ProvisionError(f"{region} is no region of {environment.name}", expected=one_of(region, known))
-        lists[region] = _answers(path)
-    return _written(networks_of(regions, lists))
+            raise ProvisionError(f"{region} is not a region of {environment.name}", expected=one_of(region, known))
+        resources[region] = _answers(path)
+    return _written(networks_of(regions, resources))
 
 
 def _written(facts: Networks) -> str:
@@ -55,16 +54,16 @@ def _written(facts: Networks) -> str:
 
 
 def _answers(path: Path) -> dict[str, list[Any]]:
-    """The lists in all documents of the file, by name."""
-    lists: defaultdict[str, list[Any]] = defaultdict(list)
+    """Merge the lists of all JSON documents in the file, by key."""
+    resources: defaultdict[str, list[Any]] = defaultdict(list)
     try:
         for document in json_documents(path.read_text(encoding="utf-8")):
             for name, items in document.items():
-                lists[name] += items
+                resources[name] += items
     except OSError as error:
         raise ProvisionError(f"cannot be read: {error.strerror}", where=str(path)) from error
     except (ValueError, AttributeError, TypeError) as error:
         raise ProvisionError(
-            "is not what aws writes", where=str(path), observed=str(error), remedy="add --output json to its commands"
+            "is not AWS CLI JSON", where=str(path), observed=str(error), remedy="add --output json to its commands"
         ) from error
-    return lists
+    return resources

@@ -1,4 +1,4 @@
-"""What clouds leave to be worked out from their answers: which network is meant, and where a group's machines are."""
+"""Match VPCs to planned regions and resolve security group references to CIDRs, for both AWS and Azure."""
 
 from __future__ import annotations
 
@@ -11,26 +11,26 @@ from analysis.core.plan import RegionPlan
 
 @dataclass(frozen=True)
 class Member:
-    """A machine's address, the subnet that it is in, and the groups that it belongs to, by the cloud's names."""
+    """An instance's address, with the ids of its subnet and security groups."""
 
     address: IPv4Address
     subnet: str
     groups: Collection[str]
 
 
-def planned_range(plan: RegionPlan, ranges: Collection[IPv4Network]) -> IPv4Network | None:
-    """Of a network's ranges the one that holds the region's nodes, else one of the region's; None for another's."""
-    wanted = [cidr for cidr in (plan.node_cidr, plan.network) if cidr]
-    return next((cidr for each in wanted for cidr in ranges if cidr.overlaps(each)), None)
+def planned_range(plan: RegionPlan, cidrs: Collection[IPv4Network]) -> IPv4Network | None:
+    """Return the VPC CIDR that overlaps the node subnet, else the planned VPC CIDR; None for an unrelated VPC."""
+    planned = [cidr for cidr in (plan.node_cidr, plan.network) if cidr]
+    return next((cidr for each in planned for cidr in cidrs if cidr.overlaps(each)), None)
 
 
 def whereabouts(group: str, members: Iterable[Member], subnets: Mapping[str, IPv4Network]) -> Iterator[IPv4Network]:
-    """Where the machines of a group are: the whole of a subnet where all machines have it, else their addresses."""
-    everybody = list(members)
+    """Yield a group's addresses: a subnet's CIDR if all its instances are members, else the members' /32s."""
+    instances = list(members)
     for subnet, cidr in subnets.items():
-        there = [member for member in everybody if member.subnet == subnet]
-        inside = [member for member in there if group in member.groups]
-        if inside and len(inside) == len(there):
+        in_subnet = [member for member in instances if member.subnet == subnet]
+        in_group = [member for member in in_subnet if group in member.groups]
+        if in_group and len(in_group) == len(in_subnet):
             yield cidr
         else:
-            yield from (IPv4Network(member.address) for member in inside)
+            yield from (IPv4Network(member.address) for member in in_group)

@@ -1,4 +1,4 @@
-"""The tags that mark cloud resources as ours, or as opted in to outages."""
+"""The tags that mark cloud resources as managed by meshproof, or as opted in to outages."""
 
 ENVIRONMENT_TAG, RUN_TAG, EXPIRES_TAG = "meshproof-environment", "meshproof-run", "meshproof-expires"
 OUTAGES_TAG = "meshproof-outages"

@@ -1,1 +1,1 @@
-"""The environment file: read, checked, and told about in words."""
+"""Parse and validate the environment file, the YAML description of the clusters to verify."""

@@ -1,4 +1,4 @@
-"""What the values of an environment file must be like together."""
+"""Cross-field validation of the environment file, and checks of the kubeconfigs and key files that it references."""
 
 from __future__ import annotations
 
@@ -25,21 +25,21 @@ from provision.environment.values import write_port_range
 
 RESERVED_AS = {0: "RFC 7607", 23456: "AS_TRANS, RFC 6793", 65535: "RFC 7300"}
 CILIUM_CLUSTER_IDS = range(1, 512)
-"""Beyond 255 where `max-connected-clusters` is 511."""
+"""Ids above 255 require `max-connected-clusters=511`."""
 ENCAPSULATIONS = {
     Cni.CALICO_BGP: (Encapsulation.IPIP, Encapsulation.VXLAN, Encapsulation.NONE),
     Cni.CILIUM_CLUSTERMESH: (Encapsulation.VXLAN, Encapsulation.GENEVE, Encapsulation.NONE),
     Cni.NATIVE: (Encapsulation.NONE,),
 }
 LARGEST_PACKET = {"aws": 8500}
-"""The largest IP packet (bytes) that a cloud's peering of networks in different regions carries."""
+"""Largest MTU, in bytes, of inter-region VPC peering."""
 
 PROFILE_CNIS = {"aws-calico": Cni.CALICO_BGP, "azure-cilium": Cni.CILIUM_CLUSTERMESH}
 """The CNI that each built-in profile implies."""
 
 
 def check_plan(environment: Environment) -> Iterator[Problem]:
-    """Everything that can be said about the file on its own, without a look at the machine."""
+    """Yield the inconsistencies between fields, without opening the files that they reference."""
     yield from _profile(environment)
     yield from _encapsulation(environment)
     yield from _cloud(environment)
@@ -65,7 +65,7 @@ def check_plan(environment: Environment) -> Iterator[Problem]:
 
 
 def check_key_files(environment: Environment) -> Iterator[Problem]:
-    """The files that clients are to use must be there, and what is secret must be its owner's alone."""
+    """Verify that the referenced files exist and that only their owner can access keys and passwords."""
     ssh, access = environment.ssh, environment.database and environment.database.access
     if isinstance(facts := environment.underlay.cloud_facts, Path):
         yield from _file(("underlay", "cloud_facts"), facts, "the verifier")
@@ -76,13 +76,13 @@ def check_key_files(environment: Environment) -> Iterator[Problem]:
         at: Location = ("database", "access")
         for key in ("ca_file", "certificate", "key", "password_file"):
             secret = key in ("key", "password_file")
-            yield from _file((*at, key), getattr(access, key), "the database's client", secret=secret)
+            yield from _file((*at, key), getattr(access, key), "the SQL client", secret=secret)
 
 
 def _file(at: Location, path: Path | None, reader: str, *, secret: bool = False) -> Iterator[Problem]:
     if path is None:
         return
-    advice = f"a file that {reader} on this machine may read"
+    advice = f"a local file that {reader} can read"
     try:
         mode = path.stat().st_mode
     except OSError as error:
@@ -91,14 +91,11 @@ def _file(at: Location, path: Path | None, reader: str, *, secret: bool = False)
     if not S_ISREG(mode):
         yield Problem(at, "is not a file", advice, str(path))
     elif secret and mode & (S_IRWXG | S_IRWXO):
-        yield Problem(at, f"may be used by others, and {reader} refuses it then", f"chmod 600 {path}", str(path))
+        yield Problem(at, f"is accessible to group or others, so {reader} rejects it", f"chmod 600 {path}", str(path))
 
 
 def check_kubeconfigs(environment: Environment) -> Iterator[Problem]:
-    """The kubeconfig files that are named must be there, have the contexts, and lead to different clusters.
-
-    An environment that is yet to be brought up has none.
-    """
+    """Verify that each region's context exists, verifies TLS and points to a distinct cluster."""
     if environment.provider.kind != "attach" and environment.kubeconfig is None:
         return
     servers: dict[str, Region] = {}
@@ -115,7 +112,7 @@ def check_kubeconfigs(environment: Environment) -> Iterator[Problem]:
             yield Problem(
                 ("regions", index, "kubeconfig") if region.kubeconfig else ("kubeconfig",),
                 str(error),
-                "a kubeconfig file that you may read; a relative path starts at the environment file's folder",
+                "a readable kubeconfig; a relative path is resolved against the environment file's directory",
                 str(path),
             )
             continue
@@ -126,9 +123,9 @@ def _context(
     kubeconfig: Kubeconfig, context: str, at: Location, region: Region, servers: dict[str, Region]
 ) -> Iterator[Problem]:
     if context not in kubeconfig.contexts:
-        there = ", ".join(kubeconfig.contexts)
-        meant = nearest(context, kubeconfig.contexts)
-        advice = f"{meant}? (the contexts there: {there})" if meant else f"one of the contexts there: {there}"
+        available = ", ".join(kubeconfig.contexts)
+        suggestion = nearest(context, kubeconfig.contexts)
+        advice = f"{suggestion}? (available contexts: {available})" if suggestion else f"one of {available}"
         yield Problem(at, f"is not a context of {kubeconfig.path}", advice, context)
         return
     try:
@@ -137,7 +134,7 @@ def _context(
         yield Problem(at, f"cannot be used: {kubeconfig.path} {error}", "a context whose cluster has a server", context)
         return
     server = cluster.server
-    # A gateway serves many clusters at one URL, and tells them apart by the user or the TLS server name.
+    # A gateway can serve many clusters at one URL and select one by user or by SNI.
     route = f"{_same_server(server)} {cluster.proxy_url} {cluster.tls_server_name} {kubeconfig.context(context).user}"
     if not server:
         yield Problem(at, f"has no cluster in {kubeconfig.path}", "a context whose cluster has a server", context)
@@ -145,23 +142,22 @@ def _context(
         yield Problem(
             at,
             f"does not verify its server's certificate: insecure-skip-tls-verify in {kubeconfig.path}",
-            "certificate-authority-data in its place, for verdicts about whoever answers are worth nothing",
+            "certificate-authority-data instead; results from an unauthenticated server cannot be trusted",
             context,
         )
     elif other := servers.get(route):
         yield Problem(
-            at, f"leads to the same cluster as region {other.name}", "a cluster of its own", f"{context} ({server})"
+            at, f"points to the same cluster as region {other.name}", "a separate cluster", f"{context} ({server})"
         )
     else:
         servers[route] = region
 
 
 def _same_server(url: str) -> str:
-    """The URL without what makes no difference to where it leads."""
     try:
         parts = urlsplit(url if "//" in url else f"https://{url}")
         return f"{(parts.hostname or '').rstrip('.')}:{parts.port or 443}{parts.path.rstrip('/')}"
-    except ValueError:  # the client refuses it by name
+    except ValueError:  # the Kubernetes client reports the malformed URL
         return url
 
 
@@ -170,8 +166,8 @@ def _profile(environment: Environment) -> Iterator[Problem]:
     if kind is not environment.cni.kind:
         yield Problem(
             ("profile",),
-            f"does not go with cni.kind {environment.cni.kind.value}",
-            f"{kind.value} as cni.kind, or another word as profile",
+            f"conflicts with cni.kind {environment.cni.kind.value}",
+            f"{kind.value} as cni.kind, or a different profile",
             environment.profile,
         )
 
@@ -188,7 +184,7 @@ def _encapsulation(environment: Environment) -> Iterator[Problem]:
     if environment.encapsulation not in ENCAPSULATIONS[kind]:
         yield Problem(
             ("cni", "encapsulation"),
-            f"is not one that {kind.value} has",
+            f"is not supported by {kind.value}",
             f"one of {', '.join(known.value for known in ENCAPSULATIONS[kind])}",
             environment.encapsulation.value,
         )
@@ -198,49 +194,46 @@ def _encapsulation(environment: Environment) -> Iterator[Problem]:
 
 def _cloud(environment: Environment) -> Iterator[Problem]:
     cloud = environment.cloud
-    played = CLOUDS.get(environment.profile, cloud)
-    if environment.underlay.cloud and played != cloud:
+    implied = CLOUDS.get(environment.profile, cloud)
+    if environment.underlay.cloud and implied != cloud:
         yield Problem(
             ("underlay", "cloud"),
-            f"does not go with profile {environment.profile}",
-            f"{played}, or another word as profile",
+            f"conflicts with profile {environment.profile}",
+            f"{implied}, or a different profile",
             environment.underlay.cloud,
         )
     elif cloud == "azure" and environment.encapsulation is Encapsulation.IPIP:
         yield Problem(
             ("cni", "encapsulation"),
-            "does not get through Azure, which drops IP-in-IP",
+            "is not supported on Azure, which drops IP-in-IP",
             Encapsulation.VXLAN.value,
             environment.encapsulation.value,
         )
-    asked = environment.underlay.cloud_facts
-    if cloud and isinstance(asked, str) and asked != cloud:
-        yield Problem(
-            ("underlay", "cloud_facts"), f"names another cloud than {cloud}, where the regions are", cloud, asked
-        )
+    source = environment.underlay.cloud_facts
+    if cloud and isinstance(source, str) and source != cloud:
+        yield Problem(("underlay", "cloud_facts"), f"conflicts with the regions' cloud, {cloud}", cloud, source)
     if environment.underlay.path_mtu > (largest := LARGEST_PACKET.get(cloud, environment.underlay.path_mtu)):
         yield Problem(
             ("underlay", "path_mtu"),
-            f"is more than {cloud} carries between regions",
+            f"exceeds the inter-region MTU of {cloud}",
             f"at most {largest}",
             str(environment.underlay.path_mtu),
         )
 
 
 def _operators(environment: Environment) -> Iterator[Problem]:
-    """Operators are people outside: not pods, not services, and nobody twice."""
     administrators = environment.underlay.administrators
     for index, source in enumerate(administrators):
         at: Location = ("underlay", "administrators", index)
         for other in administrators[:index]:
             if source.overlaps(other):
                 yield Problem(at, f"overlaps {other}", "each address once", str(source))
-        for place, region, cidr in _ranges(environment):
-            if place[-1] in ("pod_cidr", "service_cidr") and source.overlaps(cidr):
+        for location, region, cidr in _ranges(environment):
+            if location[-1] in ("pod_cidr", "service_cidr") and source.overlaps(cidr):
                 yield Problem(
                     at,
-                    f"overlaps {place[-1]} {cidr} of {region.name}",
-                    "the addresses that people who run the clusters come from",
+                    f"overlaps {location[-1]} {cidr} of {region.name}",
+                    "source CIDRs outside the pod and service CIDRs",
                     str(source),
                 )
 
@@ -259,45 +252,43 @@ def _open_ports(environment: Environment) -> Iterator[Problem]:
 
 
 def _ranges_of(region: Region, at: Location) -> Iterator[Problem]:
-    nodes, network = region.node_cidr, region.network
-    if network and not nodes.subnet_of(network):
-        yield Problem((*at, "node_cidr"), "is not inside network", f"a subnet of {network}", str(nodes))
+    nodes, vpc = region.node_cidr, region.network
+    if vpc and not nodes.subnet_of(vpc):
+        yield Problem((*at, "node_cidr"), "is not inside network", f"a subnet of {vpc}", str(nodes))
     usable = max(nodes.num_addresses - 2, 1)
     if region.node_count > usable:
         yield Problem(
             (*at, "node_count"),
-            f"is more than node_cidr {nodes} has addresses",
+            f"exceeds the usable addresses of node_cidr {nodes}",
             f"at most {usable}, or a larger subnet",
             str(region.node_count),
         )
     services = region.service_cidr
     if region.dns_address is None:
         if services.num_addresses <= DNS_HOST + 1:
-            yield Problem(
-                (*at, "service_cidr"), "has no tenth address", "a larger range, or dns_address", str(services)
-            )
+            yield Problem((*at, "service_cidr"), "has no tenth address", "a larger CIDR, or dns_address", str(services))
     elif region.dns_address not in services:
         yield Problem(
             (*at, "dns_address"),
             f"is not in service_cidr {services}",
-            f"an address in that range, like {services[min(DNS_HOST, services.num_addresses - 1)]}",
+            f"an address in that CIDR, like {services[min(DNS_HOST, services.num_addresses - 1)]}",
             str(region.dns_address),
         )
 
 
 def _blocks(environment: Environment, region: Region, at: Location) -> Iterator[Problem]:
     size, pods = environment.block_size_of(region), region.pod_cidr
-    place = (*at, "block_size" if region.block_size else "pod_cidr")
+    location = (*at, "block_size" if region.block_size else "pod_cidr")
     if size < pods.prefixlen:
         yield Problem(
-            place,
+            location,
             f"makes blocks larger than pod_cidr {pods}",
             f"a block_size from {pods.prefixlen} to 32",
             str(size) if region.block_size else f"{pods} with blocks of /{size}",
         )
     elif 2 ** (size - pods.prefixlen) < region.node_count:
         yield Problem(
-            place,
+            location,
             f"leaves {2 ** (size - pods.prefixlen)} blocks for {region.node_count} nodes",
             "at least one block for each node: smaller blocks or a larger pod_cidr",
             str(size) if region.block_size else f"{pods} with blocks of /{size}",
@@ -308,30 +299,30 @@ def _mesh_identity(environment: Environment, region: Region, at: Location) -> It
     kind = environment.cni.kind
     if kind is Cni.CALICO_BGP:
         if region.as_number is None:
-            yield Problem((*at, "as_number"), "is missing", "the cluster's AS number, like as_number: 64512")
+            yield Problem((*at, "as_number"), "is missing", "the cluster's ASN, like as_number: 64512")
         elif region.as_number in RESERVED_AS:
             yield Problem(
                 (*at, "as_number"),
                 f"is reserved ({RESERVED_AS[region.as_number]})",
-                "a private AS: 64512 to 65534, or 4200000000 to 4294967294",
+                "a private ASN: 64512 to 65534, or 4200000000 to 4294967294",
                 str(region.as_number),
             )
         if region.cluster_id is not None and not _is_dotted(region.cluster_id):
             yield Problem(
                 (*at, "cluster_id"),
                 "is not a route reflector cluster id",
-                "four numbers with dots, like 244.0.0.1",
+                "dotted-quad notation, like 244.0.0.1",
                 region.cluster_id,
             )
         return
     if region.as_number is not None:
-        yield Problem((*at, "as_number"), f"means nothing with {kind.value}", "no as_number", str(region.as_number))
+        yield Problem((*at, "as_number"), f"has no effect with {kind.value}", "no as_number", str(region.as_number))
     if kind is Cni.NATIVE:
         for key in ("cluster_id", "cluster_name"):
             if value := getattr(region, key):
-                yield Problem((*at, key), f"means nothing with {kind.value}", f"no {key}", value)
+                yield Problem((*at, key), f"has no effect with {kind.value}", f"no {key}", value)
     elif region.cluster_id is None:
-        yield Problem((*at, "cluster_id"), "is missing", "the cluster's id in the mesh, like cluster_id: 1")
+        yield Problem((*at, "cluster_id"), "is missing", "the Cluster Mesh id, like cluster_id: 1")
     elif not region.cluster_id.isdecimal() or int(region.cluster_id) not in CILIUM_CLUSTER_IDS:
         yield Problem((*at, "cluster_id"), "is not a Cilium cluster id", "a number from 1 to 511", region.cluster_id)
 
@@ -342,38 +333,37 @@ def _is_dotted(text: str) -> bool:
 
 
 def _reflectors(environment: Environment, region: Region, at: Location) -> Iterator[Problem]:
-    reflectors, place = region.route_reflectors, (*at, "route_reflectors")
+    reflectors, location = region.route_reflectors, (*at, "route_reflectors")
     if reflectors is None:
         return
     if environment.cni.kind is not Cni.CALICO_BGP:
-        yield Problem(place, f"mean nothing with {environment.cni.kind.value}", "no route_reflectors")
+        yield Problem(location, f"has no effect with {environment.cni.kind.value}", "no route_reflectors")
     elif (reflectors.label is None) == (not reflectors.nodes):
         yield Problem(
-            place,
-            "name no reflector" if reflectors.label is None else "have both label and nodes",
+            location,
+            "selects no node" if reflectors.label is None else "has both label and nodes",
             "either label: key=value or nodes: [name, ...]",
         )
     elif len(set(reflectors.nodes)) < len(reflectors.nodes):
-        yield Problem((*place, "nodes"), "name a node twice", "each node once", ", ".join(reflectors.nodes))
+        yield Problem((*location, "nodes"), "lists a node twice", "each node once", ", ".join(reflectors.nodes))
     elif len(reflectors.nodes) > region.node_count:
         yield Problem(
-            (*place, "nodes"),
-            "are more than node_count",
+            (*location, "nodes"),
+            "has more entries than node_count",
             f"at most {region.node_count} nodes",
             ", ".join(reflectors.nodes),
         )
 
 
 def _doubles(environment: Environment) -> Iterator[Problem]:
-    """What must be different in every region."""
     regions = environment.regions
-    yield from _same("name", [region.name for region in regions], regions, "a name of its own")
+    yield from _same("name", [region.name for region in regions], regions, "a unique name")
     contexts = [f"{environment.kubeconfig_of(region)} {environment.context_of(region)}" for region in regions]
-    written = [environment.context_of(region) for region in regions]
-    yield from _same("context", contexts, regions, "a cluster, and so a context, of its own", written)
-    yield from _same("as_number", [region.as_number for region in regions], regions, "an AS number of its own")
-    yield from _same("cluster_id", [region.cluster_id for region in regions], regions, "a cluster id of its own")
-    yield from _same("cluster_name", [region.cluster_name for region in regions], regions, "a name of its own")
+    display_values = [environment.context_of(region) for region in regions]
+    yield from _same("context", contexts, regions, "a unique context", display_values)
+    yield from _same("as_number", [region.as_number for region in regions], regions, "a unique ASN")
+    yield from _same("cluster_id", [region.cluster_id for region in regions], regions, "a unique cluster id")
+    yield from _same("cluster_name", [region.cluster_name for region in regions], regions, "a unique name")
 
 
 def _same(
@@ -381,7 +371,7 @@ def _same(
     values: Iterable[object],
     regions: tuple[Region, ...],
     advice: str,
-    written: list[str] | None = None,
+    display_values: list[str] | None = None,
 ) -> Iterator[Problem]:
     first: dict[object, int] = {}
     for index, value in enumerate(values):
@@ -391,17 +381,14 @@ def _same(
         if other != index:
             yield Problem(
                 ("regions", index, key),
-                f"is that of region {regions[other].name} too" if key != "name" else f"is that of regions[{other}] too",
+                f"is also used by {regions[other].name}" if key != "name" else f"is also used by regions[{other}]",
                 advice,
-                written[index] if written else str(value),
+                display_values[index] if display_values else str(value),
             )
 
 
 def _overlaps(environment: Environment) -> Iterator[Problem]:
-    """Every range that packets are routed by must be distinct from every other.
-
-    Service ranges may be the same where they are not routed between clusters: each is then known to its own only.
-    """
+    """Report overlapping CIDRs. Service CIDRs may overlap each other unless they are routed between clusters."""
     for (a_at, a_region, a), (b_at, b_region, b) in combinations(_ranges(environment), 2):
         if a_region is b_region and b_at[-1] == "pod_cidr" and _pods_share_network(environment, a_region):
             continue
@@ -410,7 +397,7 @@ def _overlaps(environment: Environment) -> Iterator[Problem]:
             yield Problem(
                 b_at,
                 f"overlaps {a_at[-1]} {a} of {'the same region' if a_region is b_region else a_region.name}",
-                "a range that no other region, and nothing else in this one, uses",
+                "a CIDR that overlaps no other, in this or any other region",
                 str(b),
             )
 
@@ -425,7 +412,7 @@ def _pods_share_network(environment: Environment, region: Region) -> bool:
 def _ranges(environment: Environment) -> Iterator[tuple[Location, Region, IPv4Network]]:
     for index, region in enumerate(environment.regions):
         at: Location = ("regions", index)
-        # node_cidr is a part of network, so one of them stands for both.
+        # network contains node_cidr, so only one of the two is compared.
         if region.network:
             yield (*at, "network"), region, region.network
         else:
@@ -435,26 +422,25 @@ def _ranges(environment: Environment) -> Iterator[tuple[Location, Region, IPv4Ne
 
 
 def _named_regions(environment: Environment) -> Iterator[Problem]:
-    """Wherever a region is named outside `regions`, it must be one of them."""
     known = [region.name for region in environment.regions]
-    named: list[tuple[Location, str]] = []
+    references: list[tuple[Location, str]] = []
     if environment.database:
-        named += [(("database", "namespaces", name), name) for name in environment.database.namespaces]
+        references += [(("database", "namespaces", name), name) for name in environment.database.namespaces]
         addresses = environment.database.access.addresses if environment.database.access else {}
-        named += [(("database", "access", "addresses", name), name) for name in addresses]
+        references += [(("database", "access", "addresses", name), name) for name in addresses]
     if environment.policy:
-        named += [
-            (("policy", "allow", index, "regions", place), name)
+        references += [
+            (("policy", "allow", index, "regions", position), name)
             for index, flow in enumerate(environment.policy.allow)
-            for place, name in enumerate(flow.regions)
+            for position, name in enumerate(flow.regions)
         ]
-    for location, name in named:
+    for location, name in references:
         if name not in known:
             yield Problem(location, "is not a region of this file", one_of(name, known), name)
 
 
 def _outsiders(environment: Environment) -> Iterator[Problem]:
-    """Hosts that stand for the outside must not be inside, and one without rights must not be an operator's."""
+    """Report external hosts that are inside a region, and an unauthorized host in an administrator CIDR."""
     hosts: list[tuple[Location, IPv4Address]] = []
     if environment.egress:
         hosts.append((("egress", "address"), environment.egress.address))
@@ -469,7 +455,7 @@ def _outsiders(environment: Environment) -> Iterator[Problem]:
         for source in environment.underlay.administrators:
             if location[0] == "outside" and address in source:
                 yield Problem(
-                    location, f"is inside underlay.administrators {source}", "a host without any rights", str(address)
+                    location, f"is inside underlay.administrators {source}", "an unauthorized host", str(address)
                 )
 
 
@@ -477,24 +463,23 @@ def _capture(environment: Environment) -> Iterator[Problem]:
     if environment.probes.capture and not environment.probes.host_network:
         yield Problem(
             ("probes", "capture"),
-            "needs probe pods in the nodes' network",
+            "requires hostNetwork probe pods",
             "host_network: true as well, or no capture",
             "true",
         )
 
 
 def _lab(environment: Environment) -> Iterator[Problem]:
-    """A lab brings its own places to look from."""
     if environment.provider.kind != "lab":
         return
     for key in ("outside", "ssh"):
         if getattr(environment, key) is not None:
-            yield Problem((key,), "means nothing with provider lab", f"no {key}: the lab has its own")
+            yield Problem((key,), "has no effect with provider lab", f"no {key}: the lab provides it")
     if environment.underlay.cloud_facts:
         yield Problem(
-            ("underlay", "cloud_facts"), "means nothing with provider lab", "no cloud_facts: the lab has a cloud to ask"
+            ("underlay", "cloud_facts"), "has no effect with provider lab", "no cloud_facts: the lab provides them"
         )
     if environment.database and environment.database.access:
         yield Problem(
-            ("database", "access"), "means nothing with provider lab", "no access: the lab logs in with its own keys"
+            ("database", "access"), "has no effect with provider lab", "no access: the lab logs in with its own keys"
         )

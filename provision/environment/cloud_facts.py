@@ -13,18 +13,14 @@ from provision.environment.errors import EnvironmentFileError, Problem, one_of, 
 from provision.environment.sections.cloud import CloudFacts
 from provision.environment.yaml_document import read_yaml
 
-SAMPLE = "networks: with the networks of all regions; docs/guides/cloud-facts.md has an example"
+SAMPLE = "networks: with the VPCs of all regions; docs/guides/cloud-facts.md has an example"
 
 
 def read_cloud_file(path: Path, regions: Collection[str]) -> Networks:
-    """Read and check the file.
-
-    Args:
-        path: the file, YAML or JSON.
-        regions: names of the environment's regions; the file speaks of no others.
+    """Parse a YAML or JSON file of cloud facts that refers only to `regions`.
 
     Raises:
-        EnvironmentFileError: anything is wrong with it.
+        EnvironmentFileError: the file is unreadable or invalid.
     """
     document = read_yaml(path, sample=SAMPLE)
     try:
@@ -43,10 +39,10 @@ def read_cloud_file(path: Path, regions: Collection[str]) -> Networks:
 
 
 def _strange_regions(facts: CloudFacts, regions: Collection[str]) -> Iterator[Problem]:
-    """A region that is misspelt would count as one of which nothing is known."""
+    """Report misspelt regions, which would otherwise look like regions without facts."""
     for kind in CloudFacts.model_fields:
         for index, item in enumerate(getattr(facts, kind)):
             for key in ("region", "peer_region"):
                 name = getattr(item, key, "")
                 if name and name not in regions:
-                    yield Problem((kind, index, key), "is no region of the environment", one_of(name, regions), name)
+                    yield Problem((kind, index, key), "is not in the environment file", one_of(name, regions), name)

@@ -1,4 +1,4 @@
-"""Mistakes in an environment file, told to the person who made them."""
+"""Report validation errors of the environment file with file, line, field, value and expected value."""
 
 from __future__ import annotations
 
@@ -16,22 +16,22 @@ from provision.environment.sections.provider import PROVIDER_KINDS
 from provision.errors import ProvisionError
 
 Location = tuple[str | int, ...]
-"""Where a value is: keys and indexes from the top of the file ("regions", 1, "pod_cidr")."""
+"""Keys and indexes from the document root to a value: ("regions", 1, "pod_cidr")."""
 
 LONGEST_VALUE = 80
 
 
 @dataclass(frozen=True)
 class Problem:
-    """One mistake.
+    """One validation error.
 
     Attributes:
-        location: where the value is; empty for the file as a whole.
-        what: what is wrong with it, as the rest of a sentence that begins with the field.
-        advice: what would be right.
-        value: what was written there, as text; None when nothing was, or when it must not be shown.
-        line: its line in the file, from 1; 0 until it is known.
-        region: the name of the region it is about, when the location holds only its index.
+        location: empty for an error of the entire file.
+        what: the predicate that follows the field's name ("is missing").
+        advice: the expected value.
+        value: the offending value; None if it is absent or must not be shown.
+        line: 1-based; 0 if unknown.
+        region: the name of the region whose index is in `location`.
     """
 
     location: Location
@@ -43,17 +43,17 @@ class Problem:
 
     @property
     def field(self) -> str:
-        """The location as people write it: regions[1].pod_cidr."""
+        """The location in dotted notation: regions[1].pod_cidr."""
         text = ""
         for part in self.location:
             text += f"[{part}]" if isinstance(part, int) else f".{part}" if text else part
         return text
 
     def told(self, path: Path) -> str:
-        """The mistake as one headline and, labelled, the value and what would be right."""
-        place = f"{path}:{self.line}" if self.line else str(path)
+        """Format the error as a `FILE:LINE:` headline with labelled details."""
+        position = f"{path}:{self.line}" if self.line else str(path)
         field = self.field and f"{self.field} ({self.region}) " if self.region else self.field and f"{self.field} "
-        lines = [f"{place}: {field}{self.what}"]
+        lines = [f"{position}: {field}{self.what}"]
         if self.value is not None:
             lines.append(f"  value     {self.value}")
         lines.append(f"  expected  {self.advice}")
@@ -61,12 +61,11 @@ class Problem:
 
 
 class EnvironmentFileError(ProvisionError):
-    """An environment file, or one that it names, cannot be used. Tells all mistakes at once, in the order of the file.
+    """An environment file, or a file that it references, is invalid.
 
     Attributes:
-        path: the file.
-        problems: the mistakes.
-        guide: the page that explains its keys.
+        problems: all errors, in line order.
+        guide: the reference page for the file's keys.
     """
 
     def __init__(
@@ -84,29 +83,29 @@ class EnvironmentFileError(ProvisionError):
         )
 
     def __str__(self) -> str:
-        """Every mistake, then how many there are when it is more than one."""
-        told = [problem.told(self.path) for problem in self.problems]
-        if len(told) > 1:
-            told.append(f"{len(told)} mistakes in {self.path}; {self.guide} explains every key")
-        return "\n".join(told)
+        """List the errors, and their count if there are several."""
+        lines = [problem.told(self.path) for problem in self.problems]
+        if len(lines) > 1:
+            lines.append(f"{len(lines)} errors in {self.path}; {self.guide} explains every key")
+        return "\n".join(lines)
 
 
 def shown(value: Any) -> str:
-    """A value as one line of text that is not too long to read."""
-    text = "(nothing)" if value is None else str(value).lower() if isinstance(value, bool) else str(value)
+    """Format a YAML value as one line, truncated to `MAX_VALUE_LENGTH` characters."""
+    text = "(empty)" if value is None else str(value).lower() if isinstance(value, bool) else str(value)
     line = " ".join(text.split())
     return line if len(line) <= LONGEST_VALUE else f"{line[: LONGEST_VALUE - 3]}..."
 
 
 def one_of(word: str, known: Collection[str]) -> str:
-    """What would be right in place of a word that is none of those known."""
-    meant = nearest(word, known)
-    choice = f"one of {', '.join(known)}" if known else "none, as there are none"
-    return f"{meant}? ({choice})" if meant else choice
+    """List the valid choices, led by the closest match to `word` if there is one."""
+    suggestion = nearest(word, known)
+    choice = f"one of {', '.join(known)}" if known else "no value: none are defined"
+    return f"{suggestion}? ({choice})" if suggestion else choice
 
 
 def translate(error: ErrorDetails, model: type[BaseModel]) -> Problem:
-    """Say in plain words what pydantic found wrong with one value of a file that `model` describes."""
+    """Convert an error from pydantic's validation of `model` to a `Problem`."""
     location = _without_tags(error["loc"])
     if error["type"] == "union_tag_invalid":
         return Problem(
@@ -119,7 +118,7 @@ def translate(error: ErrorDetails, model: type[BaseModel]) -> Problem:
 def _words(error: ErrorDetails, location: Location, model: type[BaseModel]) -> tuple[str, str]:
     kind, context = error["type"], error.get("ctx", {})
     match kind:
-        case "wrong":
+        case "invalid_value":
             return context["what"], context["advice"]
         case "extra_forbidden":
             return _unknown_key(str(location[-1]), _keys(_section(model, location[:-1])))
@@ -134,26 +133,26 @@ def _words(error: ErrorDetails, location: Location, model: type[BaseModel]) -> t
 
 
 _WRONG_TYPES = {
-    "bool_type": ("is neither true nor false", "true or false, without quotes"),
-    "string_type": ("is not text", 'text; quotes make it so, like "1"'),
-    "tuple_type": ("is not a list", "a list: each item on its own line after a hyphen, or [a, b]"),
-    "dict_type": ("is not a mapping", "keys with values, like key: value"),
-    "model_type": ("is not a mapping", "keys with values, like key: value"),
+    "bool_type": ("is not a boolean", "true or false, without quotes"),
+    "string_type": ("is not a string", 'a quoted string, like "1"'),
+    "tuple_type": ("is not a list", "a list, like [a, b]"),
+    "dict_type": ("is not a mapping", "a mapping, like key: value"),
+    "model_type": ("is not a mapping", "a mapping, like key: value"),
     "model_attributes_type": ("is not a mapping", " or ".join(f"{{kind: {kind}}}" for kind in PROVIDER_KINDS)),
-    "invalid_key": ("is not a key", 'a key that is text; quotes make it so, like "1"'),
-    "recursion_loop": ("contains itself", "a value without a reference to what it is part of"),
+    "invalid_key": ("is not a valid key", 'a string key, like "1"'),
+    "recursion_loop": ("contains itself", "a value without a recursive YAML alias"),
 }
 
 
 def _unknown_key(key: str, known: Sequence[str]) -> tuple[str, str]:
-    meant = nearest(key.replace("-", "_"), known)
-    return "is an unknown key", f"{meant}?" if meant else f"one of {', '.join(known)}"
+    suggestion = nearest(key.replace("-", "_"), known)
+    return "is an unknown key", f"{suggestion}?" if suggestion else f"one of {', '.join(known)}"
 
 
 def _not_one_of(value: Any, known: Sequence[str]) -> tuple[str, str]:
-    meant = nearest(str(value), known)
+    suggestion = nearest(str(value), known)
     choice = f"one of {', '.join(known)}" if len(known) > 1 else known[0]
-    return "is not a known choice", f"{meant}? ({choice})" if meant and len(known) > 1 else choice
+    return "is not a known choice", f"{suggestion}? ({choice})" if suggestion and len(known) > 1 else choice
 
 
 def _without_tags(location: Location) -> Location:
@@ -164,7 +163,6 @@ def _without_tags(location: Location) -> Location:
 
 
 def _section(model: type[BaseModel], location: Location) -> type[BaseModel]:
-    """The model of the mapping at that location."""
     for part, following in pairwise((*location, "")):
         if isinstance(part, str) and (info := model.model_fields.get(part)):
             models = _models_in(info.annotation)
@@ -173,12 +171,12 @@ def _section(model: type[BaseModel], location: Location) -> type[BaseModel]:
 
 
 def _tags(model: type[BaseModel]) -> tuple[str, ...]:
-    """The values of `kind` that select this model in a union."""
+    """Return the values of `kind` that select this model in a union."""
     return get_args(model.model_fields["kind"].annotation) if "kind" in model.model_fields else ()
 
 
 def _models_in(annotation: Any) -> list[type[BaseModel]]:
-    """The models that a type is made of, outermost first."""
+    """Return the models nested in a type annotation, outermost first."""
     if isinstance(annotation, type) and issubclass(annotation, BaseModel):
         return [annotation]
     return [model for part in get_args(annotation) for model in _models_in(part)]

@@ -1,4 +1,4 @@
-"""From an environment file to an environment, or to a list of what is wrong with it."""
+"""Load an environment file and run all validation on it."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from provision.environment.yaml_document import YamlDocument, read_yaml
 
 
 def load_environment(path: Path, *, kubeconfigs: bool = True) -> Environment:
-    """Read and check an environment file.
+    """Parse and validate an environment file. Contacts no cluster.
 
     Args:
-        path: the YAML file. Relative paths in it start at its folder.
-        kubeconfigs: also look at the kubeconfig and key files that it names (but do not talk to any cluster).
+        path: the YAML file. Relative paths in it are resolved against its directory.
+        kubeconfigs: also check the kubeconfigs, key files and cloud facts that it references.
 
     Raises:
-        EnvironmentFileError: anything is wrong with it, or with the file of cloud facts that it names.
+        EnvironmentFileError: a file is unreadable or invalid.
     """
     document = read_yaml(path)
     try:
@@ -50,7 +50,6 @@ def _error(document: YamlDocument, problems: Iterable[Problem]) -> EnvironmentFi
 
 
 def _region_name(document: YamlDocument, problem: Problem) -> str | None:
-    """The name that the file gives to the region of a location like ("regions", 1, "pod_cidr")."""
     match problem.location:
         case ("regions", int(index), _, *_):
             region = document.data["regions"][index]

@@ -1,8 +1,6 @@
-"""The environment file as typed data: what somebody designed, and where its clusters are.
+"""The pydantic model of the environment file, and its conversion to and from a `Plan`.
 
-Its sections are in `sections`. docs/reference/environment.md explains the file to users, and the descriptions of the
-models' fields are theirs too, by way of the JSON schema. What a single value must be like is said with the models; what
-values must be like together is in `checks`.
+Field descriptions appear in the JSON schema and in error messages. Cross-field validation is in `checks`.
 """
 
 from __future__ import annotations
@@ -52,94 +50,90 @@ DEFAULT_ENCAPSULATION = {
 }
 OTHER_CLOUD = "other"
 CLOUDS = {"aws-calico": "aws", "azure-cilium": "azure"}
-"""Whose cloud it is where the file does not say, by profile."""
+"""The default of `underlay.cloud`, by profile."""
 
 DNS_HOST = 10
-"""kubeadm and k3s give kube-dns the tenth address of the service range."""
+"""kubeadm and k3s give kube-dns the tenth address of the service CIDR."""
 
 
 class Environment(Section):
-    """A whole environment file."""
+    """The top level of an environment file."""
 
-    name: DnsLabel = Field(description="the environment's name, which --allow-disruption must give")
+    name: DnsLabel = Field(description="the environment's name, which --allow-disruption must match")
     profile: Word = Field(
         default="custom",
-        description="aws-calico or azure-cilium, if it is built like those; sets underlay.cloud and embedded_etcd",
+        description="reference design, aws-calico or azure-cilium; implies underlay.cloud and embedded_etcd",
     )
     provider: ProviderSettings = Field(
-        default=AttachSettings(), description="who brings it up; by default nobody: the clusters exist"
+        default=AttachSettings(), description="how the clusters are provisioned; by default they exist already"
     )
     kubeconfig: FilePath | None = Field(
         default=None,
-        description="the kubeconfig of every region that names none; by default $KUBECONFIG, then ~/.kube/config",
+        description="the kubeconfig for regions without their own; by default $KUBECONFIG, then ~/.kube/config",
     )
-    cni: CniSettings = Field(description="the mesh that joins the clusters")
+    cni: CniSettings = Field(description="the CNI that connects the clusters")
     regions: Annotated[tuple[Region, ...], at_least(2, "regions")] = Field(
         description="the regions, at least two", json_schema_extra={"minItems": 2}
     )
-    underlay: Underlay = Field(default=Underlay(), description="the network below the mesh")
-    outside: Outside | None = Field(
-        default=None, description="a host outside the regions, without any rights there, to look from"
-    )
-    ssh: Ssh | None = Field(default=None, description="how administrators reach the nodes")
-    dns: DnsSettings = Field(default=DnsSettings(), description="what DNS must answer besides names of the clusters")
-    database: Database | None = Field(default=None, description="the database, where there is one")
-    policy: PolicyIntent | None = Field(default=None, description="what the network policy is meant to do")
-    budgets: BudgetSettings = Field(default=BudgetSettings(), description="limits that the environment is held to")
-    egress: Egress | None = Field(
-        default=None, description="a host that pods connect to, to prove that they reach the internet"
-    )
+    underlay: Underlay = Field(default=Underlay(), description="the VPC network between the nodes")
+    outside: Outside | None = Field(default=None, description="an unauthorized external host to probe from")
+    ssh: Ssh | None = Field(default=None, description="SSH access to the nodes")
+    dns: DnsSettings = Field(default=DnsSettings(), description="external DNS resolution")
+    database: Database | None = Field(default=None, description="the multi-region database")
+    policy: PolicyIntent | None = Field(default=None, description="the intent of the network policy")
+    budgets: BudgetSettings = Field(default=BudgetSettings(), description="latency, throughput and recovery limits")
+    egress: Egress | None = Field(default=None, description="an external host for verifying pod egress and SNAT")
     bulk_bytes: Annotated[int, Whole(100_000, 100_000_000_000)] = Field(
         default=Plan.bulk_bytes, description="size of a bulk transfer between two regions, in bytes"
     )
-    probes: Probes = Field(default=Probes(), description="the pods that observe the network")
+    probes: Probes = Field(default=Probes(), description="the probe pods")
     embedded_etcd: StrictBool | None = Field(
         default=None, description="whether the clusters are k3s with embedded etcd; by default with azure-cilium only"
     )
     scope: ScopeSettings = Field(default=ScopeSettings(), description="what a run must verify to pass the gate")
     waivers: tuple[WaiverSettings, ...] = Field(default=(), description="accepted violations")
     addons: AddonSettings = Field(default=AddonSettings(), description="what provisioning installs in the clusters")
-    outages: OutageSettings = Field(default=OutageSettings(), description="how outages are made")
+    outages: OutageSettings = Field(default=OutageSettings(), description="how outages are injected")
 
     @property
     def encapsulation(self) -> Encapsulation:
-        """As the file says, else what the CNI does by default."""
+        """`cni.encapsulation`, or the CNI's default."""
         return self.cni.encapsulation or DEFAULT_ENCAPSULATION[self.cni.kind]
 
     @property
     def services_routed(self) -> bool:
-        """As the file says, else True for Calico."""
+        """`cni.services_routed`; by default true for Calico only."""
         if self.cni.services_routed is None:
             return self.cni.kind is Cni.CALICO_BGP
         return self.cni.services_routed
 
     @property
     def cloud(self) -> str:
-        """As the file says, else the profile's, else the provider's; "" for another."""
+        """`underlay.cloud`, else the profile's, else the provider's; "" for other clouds."""
         provided = self.provider.kind if isinstance(self.provider, CloudSettings) else OTHER_CLOUD
         cloud = self.underlay.cloud or CLOUDS.get(self.profile, provided)
         return "" if cloud == OTHER_CLOUD else cloud
 
     @property
     def outage_timer(self) -> bool:
-        """As the file says, else True for attached clusters."""
+        """`outages.timer`; by default true for attached clusters only."""
         return isinstance(self.provider, AttachSettings) if self.outages.timer is None else self.outages.timer
 
     def kubeconfig_of(self, region: Region) -> Path:
-        """The kubeconfig file that reaches that region's cluster; from `$KUBECONFIG`, it may be a list of files."""
+        """Return the region's kubeconfig. A value from `$KUBECONFIG` may be a list of files."""
         return region.kubeconfig or self.kubeconfig or Path(default_kubeconfig())
 
     @staticmethod
     def context_of(region: Region) -> str:
-        """The kubeconfig context that reaches that region's cluster."""
+        """Return the region's kubeconfig context."""
         return region.context or region.name
 
     def block_size_of(self, region: Region) -> int:
-        """Prefix length of a node's block in that region."""
+        """Return the prefix length of the region's per-node pod CIDR blocks."""
         return region.block_size or DEFAULT_BLOCK_SIZE[self.cni.kind]
 
     def plan(self) -> Plan:
-        """The plan that facts are judged against, every default filled in."""
+        """Return the plan that facts are judged against, with all defaults applied."""
         return Plan(
             name=self.name,
             profile=self.profile,
@@ -189,13 +183,7 @@ class Environment(Section):
 
     @classmethod
     def from_plan(cls, plan: Plan, *, provider: AttachSettings | LabSettings, kubeconfig: Path | None = None) -> Self:
-        """The environment that has this plan; contexts are named like their regions.
-
-        Args:
-            plan: what the environment is to be.
-            provider: who brings it up.
-            kubeconfig: the file that reaches all clusters, once there is one.
-        """
+        """Build the environment for a plan, with contexts named after the regions."""
         return cls(
             name=plan.name,
             profile=plan.profile,
@@ -250,6 +238,6 @@ class Environment(Section):
         )
 
     def to_yaml(self) -> str:
-        """The text of an environment file that says the same, and nothing that goes without saying."""
+        """Serialize to an environment file, omitting default values."""
         data = self.model_dump(mode="json", by_alias=True, exclude_defaults=True)
         return yaml.safe_dump(data, sort_keys=False, default_flow_style=None, width=120)

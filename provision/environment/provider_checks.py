@@ -1,4 +1,4 @@
-"""What the providers aws, azure and ssh need of an environment file. It is checked before anything is billed."""
+"""Validate the settings of the aws, azure and ssh providers before any billable resource is created."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from provision.environment.sections.provider import AwsSettings, CloudSettings, 
 
 
 def check_provider(environment: Environment) -> Iterator[Problem]:
-    """Problems with the sections `provider` and `outages.cloud`, and with keys that they rule out."""
+    """Validate `provider` and `outages.cloud`, and reject keys that conflict with them."""
     provider, outages = environment.provider, environment.outages.cloud
     if outages and provider.kind not in ("attach", "ssh"):
         yield Problem(("outages", "cloud"), f"has no effect with provider {provider.kind}", "no outages.cloud")
@@ -56,7 +56,7 @@ def _cloud(environment: Environment, provider: CloudSettings) -> Iterator[Proble
         yield Problem(("provider", "disk"), "is smaller than the Ubuntu image", f"at least {minimum}Gi, with the unit")
     if not underlay.administrators:
         advice = "the public address of this machine, like administrators: [198.51.100.20/32]"
-        yield Problem(("underlay", "administrators"), "is missing, so nobody could connect to the nodes", advice)
+        yield Problem(("underlay", "administrators"), "is missing, so the nodes would be unreachable", advice)
     for port in (22, 6443):
         if not any(first <= port <= last for first, last in underlay.open_ports):
             yield Problem(("underlay", "open_ports"), f"lacks {port}", "22 and 6443, which provisioning uses")
@@ -64,13 +64,13 @@ def _cloud(environment: Environment, provider: CloudSettings) -> Iterator[Proble
         yield Problem(("cni",), "has no encapsulation, and provider azure creates no pod routes", "VXLAN or Geneve")
     for index, region in enumerate(environment.regions):
         if region.node_cidr.num_addresses <= FIRST_NODE + region.node_count:
-            advice = f"room for {region.node_count} nodes from offset {FIRST_NODE}"
+            advice = f"addresses for {region.node_count} nodes from offset {FIRST_NODE}"
             yield Problem(("regions", index, "node_cidr"), "is too small", advice, str(region.node_cidr))
 
 
 def _hosts(environment: Environment, provider: SshSettings) -> Iterator[Problem]:
     if environment.ssh is None:
-        yield Problem(("provider",), "needs the section ssh", "how to log in, like ssh: {user: ubuntu}")
+        yield Problem(("provider",), "needs the section ssh", "login settings, like ssh: {user: ubuntu}")
     subnets = {region.name: region.node_cidr for region in environment.regions}
     for index, host in enumerate(provider.hosts):
         at: Location = ("provider", "hosts", index)
@@ -82,9 +82,9 @@ def _hosts(environment: Environment, provider: SshSettings) -> Iterator[Problem]
             if any((other.region, getattr(other, key)) == (host.region, value) for other in provider.hosts[:index]):
                 yield Problem((*at, key), "is used twice in this region", "each host once", str(value))
     for index, region in enumerate(environment.regions):
-        if (listed := sum(host.region == region.name for host in provider.hosts)) != region.node_count:
+        if (host_count := sum(host.region == region.name for host in provider.hosts)) != region.node_count:
             at = ("regions", index, "node_count")
-            yield Problem(at, "differs from provider.hosts", f"{listed}, or other hosts", str(region.node_count))
+            yield Problem(at, "differs from provider.hosts", f"{host_count}, or other hosts", str(region.node_count))
 
 
 def _region(environment: Environment, at: Location, name: str) -> Iterator[Problem]:

@@ -1,7 +1,4 @@
-"""The JSON schema of the environment file, for editors that complete and check as one types.
-
-Run as a module it writes docs/reference/environment.schema.json; a test fails when that file is not current.
-"""
+"""Generate the JSON schema of the environment file, for completion and validation in editors (`make schema`)."""
 
 from __future__ import annotations
 
@@ -20,10 +17,10 @@ SCHEMA_FILE = Path(__file__).resolve().parents[2] / "docs/reference/environment.
 
 
 class _FileSchema(GenerateJsonSchema):
-    """Defaults as people write them in the file."""
+    """Renders defaults in the file's notation."""
 
     def encode_default(self, dft: Any) -> Any:
-        """A duration is text with a unit, not pydantic's ISO 8601; a port is not the range that it makes."""
+        """Encode durations as "30s" rather than ISO 8601, and single ports as numbers."""
         if isinstance(dft, timedelta):
             return write_duration(dft)
         if dft == UnderlayPlan().open_ports:
@@ -32,7 +29,7 @@ class _FileSchema(GenerateJsonSchema):
 
 
 def schema_text() -> str:
-    """The schema as it is written to the file."""
+    """Return the content of `SCHEMA_FILE`."""
     schema = {"$schema": "https://json-schema.org/draft/2020-12/schema"} | Environment.model_json_schema(
         schema_generator=_FileSchema
     )

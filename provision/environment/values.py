@@ -1,7 +1,4 @@
-"""The kinds of values that an environment file holds, and what is said of one that is none of its kind.
-
-Each is a type for pydantic: text as people write it becomes the value that code works with, and is written back alike.
-"""
+"""Pydantic field types of the environment file (CIDRs, durations, ports, quantities), with actionable errors."""
 
 from __future__ import annotations
 
@@ -48,34 +45,34 @@ _FOLDER = re.compile(r"^(/[A-Za-z0-9._-]+)+$")
 _JUMP = re.compile(rf"^([a-z_][-a-z0-9_.]*@)?{_HOST}(:\d{{1,5}})?$")
 LAST_PORT = 65535
 WIDEST_SOURCE = 8
-"""Prefix length: whoever lets in more of the internet than this has not limited anything."""
+"""The shortest prefix length that counts as restricting a source."""
 
 
 def wrong(what: str, advice: str) -> PydanticCustomError:
-    """An error about one value: what is wrong with it, and what would be right."""
-    # Braces in a template are placeholders, so the texts travel in the context.
-    return PydanticCustomError("wrong", "{what}", {"what": what, "advice": advice})
+    """Build a validation error; `what` and `advice` are those of `errors.Problem`."""
+    # The texts may contain braces, so they are passed as context rather than as the template.
+    return PydanticCustomError("invalid_value", "{what}", {"what": what, "advice": advice})
 
 
 def _network(value: Any) -> IPv4Network:
     if isinstance(value, IPv4Network):
         return value
     if not isinstance(value, str):
-        raise wrong("is not a network", "an IPv4 network in CIDR notation, like 10.0.0.0/16")
+        raise wrong("is not a CIDR", "an IPv4 network in CIDR notation, like 10.0.0.0/16")
     if "/" not in value:
         raise wrong("has no prefix length", f"address/length, like {value}/16")
     try:
         network = IPv4Network(value, strict=False)
     except NetmaskValueError:
-        raise wrong("has a bad prefix length", "a length from 0 to 32 after the slash, like 10.0.0.0/16") from None
+        raise wrong("has an invalid prefix length", "a length from 0 to 32 after the slash, like 10.0.0.0/16") from None
     except (AddressValueError, ValueError):
         if ":" in value:
             raise wrong("is IPv6", "an IPv4 network; IPv6 is not verified yet") from None
-        raise wrong("is not an IPv4 network", "four numbers from 0 to 255 and a length, like 10.0.0.0/16") from None
+        raise wrong("is not an IPv4 network", "four octets from 0 to 255 and a length, like 10.0.0.0/16") from None
     if str(network) != value:
         if value.partition("/")[2] != str(network.prefixlen):
-            raise wrong("has a netmask where a prefix length belongs", str(network))
-        raise wrong("has host bits set", f"{network}, the network that holds this address")
+            raise wrong("has a netmask instead of a prefix length", str(network))
+        raise wrong("has host bits set", f"{network}, the network that contains this address")
     return network
 
 
@@ -87,7 +84,7 @@ def _address(value: Any) -> IPv4Address:
             raise ValueError
         return IPv4Address(value)
     except ValueError:
-        raise wrong("is not an IPv4 address", "four numbers from 0 to 255, like 172.20.0.10") from None
+        raise wrong("is not an IPv4 address", "four octets from 0 to 255, like 172.20.0.10") from None
 
 
 def _duration(value: Any) -> timedelta:
@@ -99,17 +96,17 @@ def _duration(value: Any) -> timedelta:
         raise wrong("is not a duration", "numbers with ms, s, m, h or d, like 30s, 2ms or 1m30s")
     total = timedelta()
     for number, unit in _DURATION_PART.findall(value):
-        one = timedelta(**{_DURATION_UNITS[unit]: 1})
-        if float(number) > (timedelta(days=36500) - total) / one:  # far more would overflow a date
+        unit_length = timedelta(**{_DURATION_UNITS[unit]: 1})
+        if float(number) > (timedelta(days=36500) - total) / unit_length:  # far more would overflow a date
             raise wrong("is too long", "at most 36500d")
-        total += one * float(number)
+        total += unit_length * float(number)
     if not total:
-        raise wrong("is no time at all", "more than zero, like 30s")
+        raise wrong("is zero", "more than zero, like 30s")
     return total
 
 
 def write_duration(value: timedelta) -> str:
-    """A duration as the file has it: 30s, 2ms, 7d."""
+    """Format a duration in the file's notation: 30s, 2ms, 7d."""
     if value % timedelta(days=1) == timedelta():
         return f"{value.days}d"
     milliseconds = value / timedelta(milliseconds=1)
@@ -117,7 +114,7 @@ def write_duration(value: timedelta) -> str:
 
 
 def _path(value: Any, info: ValidationInfo) -> Path:
-    """An absolute path: `~` is the user's home, and a relative path starts at the environment file's folder."""
+    """Expand `~`, and resolve a relative path against the environment file's directory."""
     if isinstance(value, Path):
         return value
     if not isinstance(value, str) or not value.strip():
@@ -127,20 +124,18 @@ def _path(value: Any, info: ValidationInfo) -> Path:
 
 
 def _source(value: Any) -> IPv4Network:
-    """A network that connections come from; a single address stands for itself."""
     if isinstance(value, str) and "/" not in value and ":" not in value:
         value = f"{value}/32"
     network = _network(value)
     if network.prefixlen < WIDEST_SOURCE:
         raise wrong(
-            "is the whole internet" if network.prefixlen == 0 else "is a great part of the internet",
+            "allows the entire internet" if network.prefixlen == 0 else "is too broad",
             f"source CIDRs of the administrators, like 198.51.100.20/32, and no prefix under /{WIDEST_SOURCE}",
         )
     return network
 
 
 def _port_range(value: Any) -> tuple[int, int]:
-    """A port, or the first and last of several: 22, "30000-32767"."""
     advice = f"a port from 1 to {LAST_PORT}, like 22, or a range of them, like 30000-32767"
     if isinstance(value, tuple | list) and len(value) == 2:
         first, last = value
@@ -158,7 +153,6 @@ def _port_range(value: Any) -> tuple[int, int]:
 
 
 def _host_port(value: Any) -> tuple[str, int]:
-    """A host and one of its ports: "db.example.net:26257"."""
     if isinstance(value, tuple | list) and len(value) == 2:
         value = f"{value[0]}:{value[1]}"
     match = _HOST_PORT.match(value) if isinstance(value, str) else None
@@ -168,36 +162,36 @@ def _host_port(value: Any) -> tuple[str, int]:
 
 
 def write_port_range(value: tuple[int, int]) -> int | str:
-    """A range of ports as the file has it: 22, "30000-32767"."""
+    """Format (first, last) in the file's notation: 22, "30000-32767"."""
     first, last = value
     return first if first == last else f"{first}-{last}"
 
 
 def _cpu(value: Any) -> int:
-    """Thousandths of a processor, from what Kubernetes calls a quantity: 2, "500m"."""
+    """Parse a Kubernetes CPU quantity to millicores."""
     match = None if isinstance(value, bool) else _CPU.match(str(value))
     millis = 0 if match is None else int(match[2]) if match[2] else round(float(match[1]) * 1000)
     if not millis:
-        raise wrong("is not an amount of processors", "a number of them, or thousandths with m, like 2 or 500m")
+        raise wrong("is not a CPU quantity", "cores or millicores, like 2 or 500m")
     return millis
 
 
 def write_cpu(millis: int) -> int | str:
-    """Thousandths of a processor as the file has them: 2, "500m"."""
+    """Format millicores as a Kubernetes quantity: 2, "500m"."""
     return f"{millis}m" if millis % 1000 else millis // 1000
 
 
 def _memory(value: Any) -> int:
-    """Bytes, from what Kubernetes calls a quantity: "8Gi", 1000000."""
+    """Parse a Kubernetes memory quantity to bytes."""
     match = None if isinstance(value, bool) else _MEMORY.match(str(value))
     size = int(float(match[1]) * _MEMORY_UNITS[match[2]]) if match else 0
     if not size:
-        raise wrong("is not an amount of memory", "bytes with Ki, Mi or Gi, like 8Gi")
+        raise wrong("is not a byte quantity", "bytes with Ki, Mi or Gi, like 8Gi")
     return size
 
 
 def write_memory(size: int) -> int | str:
-    """Bytes as the file has them, in the largest unit that divides them: "8Gi"."""
+    """Format bytes as a Kubernetes quantity, in the largest binary unit that divides them: "8Gi"."""
     for unit in ("Ti", "Gi", "Mi", "Ki"):
         if size % _MEMORY_UNITS[unit] == 0:
             return f"{size // _MEMORY_UNITS[unit]}{unit}"
@@ -205,8 +199,7 @@ def write_memory(size: int) -> int | str:
 
 
 def _outside_name(value: Any) -> str:
-    """A name of the public DNS: it has a dot, and is neither an address nor a cluster's own."""
-    advice = "a name that everybody can resolve, like www.example.net"
+    advice = "a publicly resolvable name, like www.example.net"
     if not isinstance(value, str) or not _DNS_NAME.match(value) or ".." in value:
         raise wrong("is not a DNS name", advice)
     if value.replace(".", "").isdecimal():
@@ -214,19 +207,19 @@ def _outside_name(value: Any) -> str:
     if "." not in value:
         raise wrong("has no domain", advice)
     if f".{value}".endswith((".cluster.local", ".svc", ".local")):
-        raise wrong("is a name of clusters only", advice)
+        raise wrong("is a cluster-local name", advice)
     return value
 
 
 def _argument(value: Any) -> str:
     if not isinstance(value, str) or not value:
-        raise wrong("is not a word of a command", 'text; quotes make it so, like "22"')
+        raise wrong("is not a command argument", 'a quoted string, like "22"')
     return value
 
 
 def _cluster_id(value: Any) -> str:
     if isinstance(value, bool) or not isinstance(value, int | str):
-        raise wrong("is not a cluster id", "a number (Cilium) or four numbers with dots (Calico), like 1 or 244.0.0.1")
+        raise wrong("is not a cluster id", "a number (Cilium) or a dotted quad (Calico), like 1 or 244.0.0.1")
     return str(value)
 
 
@@ -238,20 +231,20 @@ def _selector(value: Any) -> str:
 
 @dataclass(frozen=True)
 class Whole:
-    """Marks a whole number in a range, both ends included. Text and truth values are no numbers here."""
+    """Annotates an integer with inclusive bounds. Strings and booleans are not coerced."""
 
     low: int
     high: int
 
     def _check(self, value: Any) -> int:
         if not isinstance(value, int) or isinstance(value, bool):
-            raise wrong("is not a whole number", f"a whole number from {self.low} to {self.high}, without quotes")
+            raise wrong("is not an integer", f"an integer from {self.low} to {self.high}, without quotes")
         if not self.low <= value <= self.high:
-            raise wrong("is out of range", f"a whole number from {self.low} to {self.high}")
+            raise wrong("is out of range", f"an integer from {self.low} to {self.high}")
         return value
 
     def __get_pydantic_core_schema__(self, source: Any, handler: GetCoreSchemaHandler) -> core_schema.CoreSchema:
-        """Check first, for the words of the error; pydantic's own bounds are there for the JSON schema."""
+        """Run `_check` first for its messages; pydantic's bounds only feed the JSON schema."""
         return core_schema.no_info_before_validator_function(
             self._check, core_schema.int_schema(ge=self.low, le=self.high)
         )
@@ -259,16 +252,16 @@ class Whole:
 
 def _ratio(value: Any) -> float:
     if not isinstance(value, int | float) or isinstance(value, bool) or not 0 < value <= 1:
-        raise wrong("is not a share", "a number above 0 and up to 1, like 0.8")
+        raise wrong("is not a ratio", "a number above 0 and up to 1, like 0.8")
     return float(value)
 
 
 def at_least(count: int, what: str) -> AfterValidator:
-    """A list must have so many items; said only once the items themselves are right, and so can be counted."""
+    """Require a minimum length. Runs after item validation, so an invalid item is not also reported as missing."""
 
     def check(value: tuple[Any, ...]) -> tuple[Any, ...]:
         if len(value) < count:
-            raise wrong(f"has {len(value) or 'nothing in it'}", f"at least {count} {what}")
+            raise wrong(f"has only {len(value)}" if value else "is empty", f"at least {count} {what}")
         return value
 
     return AfterValidator(check)
@@ -277,7 +270,7 @@ def at_least(count: int, what: str) -> AfterValidator:
 def _matching(pattern: re.Pattern[str], what: str, advice: str) -> BeforeValidator:
     def check(value: Any) -> str:
         if not isinstance(value, str):
-            raise wrong(f"is not {what}", f'{advice}; quotes make it text: "{value}"')
+            raise wrong(f"is not {what}", f'{advice}; quote it: "{value}"')
         if not pattern.match(value):
             raise wrong(f"is not {what}", advice)
         return value
@@ -287,13 +280,13 @@ def _matching(pattern: re.Pattern[str], what: str, advice: str) -> BeforeValidat
 
 def _text(value: Any) -> str:
     if not isinstance(value, str) or not value.strip() or any(c.isspace() for c in value):
-        raise wrong("is not a word", "some text without spaces")
+        raise wrong("is not a single word", "a string without spaces")
     return value
 
 
 def _line(value: Any) -> str:
     if not isinstance(value, str) or not value.strip():
-        raise wrong("is empty or not text", "some text")
+        raise wrong("is empty or not a string", "a non-empty string")
     return " ".join(value.split())
 
 
@@ -339,25 +332,25 @@ HostPort = Annotated[
     PlainSerializer(lambda value: f"{value[0]}:{value[1]}"),
     WithJsonSchema({"type": "string", "pattern": _HOST_PORT.pattern}),
 ]
-Folder = Annotated[str, _matching(_FOLDER, "a folder of a pod", "its whole path, like /cockroach/cockroach-certs")]
+Folder = Annotated[str, _matching(_FOLDER, "a directory path", "an absolute path, like /cockroach/cockroach-certs")]
 OutsideName = Annotated[str, BeforeValidator(_outside_name)]
 Argument = Annotated[str, BeforeValidator(_argument)]
-Command = Annotated[tuple[Argument, ...], at_least(1, "word"), Field(json_schema_extra={"minItems": 1})]
-UserName = Annotated[str, _matching(_USER, "a user's name", "small letters, digits, hyphens and dots, like ubuntu")]
-JumpHost = Annotated[str, _matching(_JUMP, "a host to jump by", "user@host or user@host:port, like me@bastion.example")]
+Command = Annotated[tuple[Argument, ...], at_least(1, "argument"), Field(json_schema_extra={"minItems": 1})]
+UserName = Annotated[str, _matching(_USER, "a user name", "lowercase letters, digits, hyphens and dots, like ubuntu")]
+JumpHost = Annotated[str, _matching(_JUMP, "a jump host", "user@host or user@host:port, like me@bastion.example")]
 ClusterId = Annotated[str, BeforeValidator(_cluster_id), WithJsonSchema({"type": ["string", "integer"]})]
 Selector = Annotated[str, BeforeValidator(_selector), WithJsonSchema({"type": "string"})]
 DnsLabel = Annotated[
-    str, _matching(_DNS_LABEL, "a name", "small letters, digits and hyphens, at most 63, like us-east-1")
+    str, _matching(_DNS_LABEL, "a DNS label", "lowercase letters, digits and hyphens, at most 63, like us-east-1")
 ]
 ClusterName = Annotated[
     str,
     _matching(
-        _CLUSTER_NAME, "a cluster's name", "small letters, digits and hyphens, at most 32, like crdb-cilium-eastus"
+        _CLUSTER_NAME, "a cluster name", "lowercase letters, digits and hyphens, at most 32, like crdb-cilium-eastus"
     ),
 ]
-DnsName = Annotated[str, _matching(_DNS_NAME, "a name", "small letters, digits, hyphens and dots, like node-1")]
-LabelKey = Annotated[str, _matching(_LABEL_KEY, "a label's key", "the key alone, like geography; empty for none")]
+DnsName = Annotated[str, _matching(_DNS_NAME, "a DNS name", "lowercase letters, digits, hyphens and dots, like node-1")]
+LabelKey = Annotated[str, _matching(_LABEL_KEY, "a label key", "the key alone, like geography; empty for none")]
 HostName = Annotated[str, _matching(re.compile(f"^{_HOST}$"), "a host", "a DNS name or an IPv4 address")]
 AwsAccount = Annotated[str, _matching(re.compile(r"^\d{12}$"), "an AWS account ID", "12 digits")]
 AzureSubscription = Annotated[

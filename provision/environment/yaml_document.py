@@ -1,4 +1,4 @@
-"""A YAML file as plain data that still knows on which line each value was written."""
+"""Parse YAML with line numbers, rejecting duplicate keys and embedded secrets."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import yaml
 from provision.environment.errors import EnvironmentFileError, Location, Problem, shown
 
 MERGE_KEY = "<<"
-SAMPLE = "name: and the rest of an environment; copy one of environments/"
+SAMPLE = "name:, cni: and regions:; environments/ has samples"
 
 _SECRET_KEY = re.compile(
     r"^(.*[-_])?(token|password|passwd|passphrase|secret|secret[-_]?key|access[-_]?key|api[-_]?key|private[-_]?key"
@@ -31,27 +31,21 @@ _NOT_SECRET = frozenset({"pull_secret", "node_secret", "client_secret"})
 
 @dataclass(frozen=True)
 class YamlDocument:
-    """One YAML file, read.
-
-    Attributes:
-        path: the file.
-        data: its content as dicts, lists and scalars.
-        root: its node tree, for line numbers.
-    """
+    """A parsed YAML file. `root` is the node tree of `data`, kept for line numbers."""
 
     path: Path
     data: dict[Any, Any]
     root: yaml.MappingNode
 
     def line(self, location: Location) -> int:
-        """The line, from 1, of the value at that location, or of the nearest part of the way that is there."""
+        """Return the 1-based line of a value, or of its nearest ancestor if it is absent."""
         node: yaml.Node = self.root
         line = node.start_mark.line
         for part in location:
-            step = _step(node, part)
-            if step is None:
+            child = _step(node, part)
+            if child is None:
                 break
-            mark, node = step
+            mark, node = child
             line = mark.start_mark.line
         return line + 1
 
@@ -71,14 +65,10 @@ _Loader.add_constructor("tag:yaml.org,2002:timestamp", _timestamp)
 
 
 def read_yaml(path: Path, *, sample: str = SAMPLE) -> YamlDocument:
-    """Read a YAML file that holds one mapping. JSON is YAML too.
-
-    Args:
-        path: the file.
-        sample: what it should begin with, for whoever has written something else.
+    """Parse a YAML or JSON file with one top-level mapping. `sample` describes the expected content in errors.
 
     Raises:
-        EnvironmentFileError: it cannot be read, is not YAML, says a key twice, or holds a secret.
+        EnvironmentFileError: the file is unreadable or malformed, or has a duplicate key or a secret.
     """
     text = _read_text(path)
     loader = _Loader(text)
@@ -89,9 +79,9 @@ def read_yaml(path: Path, *, sample: str = SAMPLE) -> YamlDocument:
         if not isinstance(root, yaml.MappingNode):
             raise EnvironmentFileError(
                 path,
-                [Problem((), "is not a mapping", f"keys with values, like {sample}", shown(text[:40]), 1)],
+                [Problem((), "is not a mapping", f"a mapping, like {sample}", shown(text[:40]), 1)],
             )
-        # Secrets first: nothing else that is said about the file may then quote one.
+        # Check for secrets first, so that no other error can quote one.
         if problems := list(_secrets(root)) or list(_doubled_keys(root)):
             raise EnvironmentFileError(path, problems)
         return YamlDocument(path, loader.construct_document(root), root)
@@ -111,7 +101,7 @@ def _read_text(path: Path) -> str:
         ) from None
     except OSError as error:
         raise EnvironmentFileError(
-            path, [Problem((), f"cannot be read: {error.strerror}", "a YAML file that you may read")]
+            path, [Problem((), f"cannot be read: {error.strerror}", "a readable YAML file")]
         ) from None
 
 
@@ -119,24 +109,24 @@ def _syntax(error: yaml.YAMLError, text: str) -> Problem:
     mark = getattr(error, "problem_mark", None) or getattr(error, "context_mark", None)
     problem = getattr(error, "problem", None) or str(error).splitlines()[0]
     number = mark.line if mark else 0
-    written = text.splitlines()[number : number + 1]
-    line = written[0] if written else ""
+    source = text.splitlines()[number : number + 1]
+    line = source[0] if source else ""
     if "\t" in line[: len(line) - len(line.lstrip())]:
         return Problem((), "is indented with a tab", "spaces; YAML allows no tabs there", shown(line), number + 1)
     if "single document" in (getattr(error, "context", None) or ""):
         return Problem((), "holds more than one document", "one, without a line of ---", shown(line), number + 1)
     if "could not determine a constructor" in problem:
         return Problem((), "has a YAML tag", "plain text, numbers, lists and mappings", shown(line), number + 1)
-    hint = "YAML: keys with a colon and a space, items with a hyphen and a space, indented alike"
+    hint = "consistent indentation, closed brackets, and a space after each ':' and '-'"
     return Problem((), f"is not YAML: {problem}", hint, shown(line), number + 1)
 
 
 def _step(node: yaml.Node, part: str | int) -> tuple[yaml.Node, yaml.Node] | None:
-    """From a node down to one of its parts: the node that marks the line, and the part."""
+    """Return the child as (node that gives its line, value node)."""
     if isinstance(node, yaml.SequenceNode) and isinstance(part, int) and part < len(node.value):
         return node.value[part], node.value[part]
     if isinstance(node, yaml.MappingNode):
-        # Merged keys (<<) come first in the list, so the last one of a name is the one that counts.
+        # Merged keys (<<) come first in the list, so the last occurrence wins.
         for key, value in reversed(node.value):
             if isinstance(key, yaml.ScalarNode) and key.value == str(part):
                 return key, value
@@ -144,31 +134,31 @@ def _step(node: yaml.Node, part: str | int) -> tuple[yaml.Node, yaml.Node] | Non
 
 
 def _walk(root: yaml.MappingNode) -> Iterator[tuple[Location, yaml.Node, yaml.Node]]:
-    """Every (location, node that marks it, node) below the root; a node that is referred to often, once."""
+    """Yield (location, node that gives its line, value node), visiting aliased nodes once."""
     seen: set[int] = set()
-    waiting: list[tuple[Location, yaml.Node, yaml.Node]] = [((), root, root)]
-    while waiting:
-        location, mark, node = waiting.pop()
+    pending: list[tuple[Location, yaml.Node, yaml.Node]] = [((), root, root)]
+    while pending:
+        location, mark, node = pending.pop()
         if id(node) in seen:
             continue
         seen.add(id(node))
         yield location, mark, node
         if isinstance(node, yaml.MappingNode):
-            waiting += [((*location, str(key.value)), key, value) for key, value in node.value]
+            pending += [((*location, str(key.value)), key, value) for key, value in node.value]
         elif isinstance(node, yaml.SequenceNode):
-            waiting += [((*location, index), value, value) for index, value in enumerate(node.value)]
+            pending += [((*location, index), value, value) for index, value in enumerate(node.value)]
 
 
 def _secrets(root: yaml.MappingNode) -> Iterator[Problem]:
-    advice = "no secret: credentials belong in the kubeconfig; replace this one if others have seen the file"
+    advice = "no secret: credentials belong in the kubeconfig; rotate this one if the file was shared"
     for location, mark, node in _walk(root):
         if not isinstance(node, yaml.ScalarNode):
             continue
         hidden = f"(hidden, {len(node.value)} characters)"
         line = mark.start_mark.line + 1
-        named = next((what for pattern, what in _SECRET_VALUES if pattern.search(node.value)), None)
-        if named:
-            yield Problem(location, f"holds {named}", advice, hidden, line)
+        secret_type = next((what for pattern, what in _SECRET_VALUES if pattern.search(node.value)), None)
+        if secret_type:
+            yield Problem(location, f"holds {secret_type}", advice, hidden, line)
         elif location and str(location[-1]) not in _NOT_SECRET and _SECRET_KEY.match(str(location[-1])):
             yield Problem(location, "is a secret", advice, hidden, line)
 
@@ -181,8 +171,8 @@ def _doubled_keys(root: yaml.MappingNode) -> Iterator[Problem]:
         for key, value in node.value:
             name, line = str(key.value), key.start_mark.line + 1
             if name in lines and name != MERGE_KEY:
-                written = value.value if isinstance(value, yaml.ScalarNode) else None
+                source = value.value if isinstance(value, yaml.ScalarNode) else None
                 yield Problem(
-                    (*location, name), "is there twice", f"once; the first is on line {lines[name]}", written, line
+                    (*location, name), "is a duplicate key", f"once; the first is on line {lines[name]}", source, line
                 )
             lines.setdefault(name, line)

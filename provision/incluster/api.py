@@ -1,4 +1,4 @@
-"""A request to the Kubernetes API from a pod. `python_container` puts this text in place of its import."""
+"""A minimal in-pod Kubernetes API client. `python_container` inlines this source in place of its import."""
 
 import json
 import os

@@ -24,7 +24,7 @@ READY_PORT = 8081
 
 
 def addresses(pods: list[Any], cidr: str) -> list[str]:
-    """The /32s of pods that have not ended. A cluster is trusted only for its own pod CIDR."""
+    """Return the /32s of non-terminated pods. A cluster is trusted only for its own pod CIDR."""
     running = (pod["status"].get("podIP") for pod in pods if pod["status"].get("phase") not in ("Succeeded", "Failed"))
     return sorted({f"{address}/32" for address in running if address and ip_address(address) in ip_network(cidr)})
 
@@ -36,11 +36,11 @@ def sync(source: dict[str, Any], written: threading.Event) -> None:
         remote = {"server": server, "credentials": source["credentials"]}
         try:
             while True:
-                found = request("GET", pods, **remote)
-                patch = {"spec": {"nets": addresses(found["items"], source["cidr"])}}
+                pod_list = request("GET", pods, **remote)
+                patch = {"spec": {"nets": addresses(pod_list["items"], source["cidr"])}}
                 request("PATCH", f"/apis/projectcalico.org/v3/globalnetworksets/{source['name']}", patch)
                 written.set()
-                version = found["metadata"]["resourceVersion"]
+                version = pod_list["metadata"]["resourceVersion"]
                 request("GET", f"{pods}&watch=1&timeoutSeconds=25&resourceVersion={version}", **remote)
         except (OSError, HTTPException, ValueError, TypeError) as error:
             sys.stderr.write(f"{source['name']} from {server}: {error}\n")
@@ -48,7 +48,7 @@ def sync(source: dict[str, Any], written: threading.Event) -> None:
 
 
 def main(sources: list[dict[str, Any]]) -> None:
-    """Sync every set in a thread of its own, and answer the readiness probe."""
+    """Sync each set in its own thread, and serve the readiness probe."""
     written = {source["name"]: threading.Event() for source in sources}
     for source in sources:
         threading.Thread(target=sync, args=(source, written[source["name"]]), daemon=True).start()

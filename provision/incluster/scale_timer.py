@@ -11,7 +11,7 @@ from provision.incluster.api import request
 
 
 def restore(path: str, replicas: int) -> None:
-    """Scale to `replicas` unless somebody has scaled up already; retry until the API server accepts it."""
+    """Scale to `replicas` if the workload is still at zero; retry until the API server accepts it."""
     while True:
         try:
             scale = request("GET", path)

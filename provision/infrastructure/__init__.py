@@ -30,7 +30,7 @@ GIB = 2**30
 
 @dataclass(frozen=True)
 class Resource:
-    """Something that exists and carries our tags."""
+    """A cloud resource or host that carries meshproof's tags."""
 
     region: str
     kind: str
@@ -49,7 +49,7 @@ class Resource:
         return self.tags[RUN_TAG]
 
     def expired(self, now: datetime) -> bool:
-        """Whether `reap` may delete it. Without a valid RFC 3339 expiry it may not."""
+        """Return whether `reap` may delete it. Without a valid RFC 3339 expiry it may not."""
         try:
             return datetime.fromisoformat(self.tags[EXPIRES_TAG]) <= now
         except (KeyError, TypeError, ValueError):
@@ -63,10 +63,10 @@ class Infrastructure(Protocol):
     """Programs that must be on the PATH."""
 
     def planned(self) -> Mapping[str, int]:
-        """How many resources of each kind `up` creates. Needs no credentials."""
+        """Count the resources that `up` creates, by kind. Needs no credentials."""
 
     def resources(self) -> list[Resource]:
-        """Verify the account, and list what carries our tags there, of every environment and run."""
+        """Verify the account and list its tagged resources, of every environment and run."""
 
     def preflight(self) -> None:
         """Check quotas and machine types before the first resource is created."""
@@ -79,22 +79,22 @@ class Infrastructure(Protocol):
 
 
 def is_managed(tags: Mapping[str, str]) -> bool:
-    """Whether these are the tags of a resource that `up` created."""
+    """Return whether these are the tags of a resource that `up` created."""
     return bool(tags.get(ENVIRONMENT_TAG) and tags.get(RUN_TAG))
 
 
 def planned_nodes(region: RegionPlan) -> dict[str, IPv4Address]:
-    """Private addresses by node name. They are fixed, so the cloud itself rejects a duplicate machine."""
+    """Return private addresses by node name. They are fixed, so the cloud rejects a duplicate machine."""
     return {f"{region.name}-node-{n + 1}": region.node_cidr[FIRST_NODE + n] for n in range(region.node_count)}
 
 
 def public_keys(text: str) -> tuple[str, ...]:
-    """The OpenSSH public keys in a text, without comments."""
+    """Return the OpenSSH public keys in a text, without comments."""
     return tuple(re.findall(r"(?:ssh-ed25519|ssh-rsa|ecdsa-sha2-nistp\d+) AAAA[A-Za-z0-9+/=]+", text))
 
 
 def require_quota(name: str, *, needed: int, used: int, limit: int) -> None:
-    """Raise `ProvisionError` unless the quota has room."""
+    """Raise `ProvisionError` if the quota would be exceeded."""
     if used + needed > limit:
         raise ProvisionError(
             f"the quota '{name}' is too low; nothing was created",

@@ -20,7 +20,7 @@ HOURS_PER_MONTH = 730
 
 
 def hourly_cost(settings: CloudSettings, machines: int) -> float | None:
-    """USD per hour for machines, disks and public IP addresses; None if the machine type's price is unknown."""
+    """Return USD per hour for machines, disks and public IPs; None if the machine type's price is unknown."""
     price = settings.machine_price or MACHINE_HOUR.get(settings.machine_type)
     if price is None:
         return None
@@ -28,7 +28,7 @@ def hourly_cost(settings: CloudSettings, machines: int) -> float | None:
 
 
 def describe_cost(settings: CloudSettings, machines: int) -> str:
-    """The estimate in one line."""
+    """Return the estimate in one line."""
     hourly, hours = hourly_cost(settings, machines), settings.ttl / timedelta(hours=1)
     if hourly is None:
         return f"unknown; set provider.machine_price to the hourly price of {settings.machine_type}"

@@ -1,4 +1,4 @@
-"""Machines that the user lists. `up` claims them with a marker file; `down` removes Kubernetes from those only."""
+"""Use existing SSH hosts. `up` claims them with a marker file; `down` removes Kubernetes from claimed hosts only."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ class SshInfrastructure:
     tools: tuple[str, ...] = ("ssh",)
 
     def planned(self) -> Mapping[str, int]:
-        """Nothing is created but the nodes."""
+        """Count the nodes; no other resource is created."""
         return {"Kubernetes node on an existing host": len(self.settings.hosts)}
 
     def resources(self) -> list[Resource]:
-        """The hosts that a run has claimed."""
+        """Return the hosts that a run has claimed."""
         timeout = self.settings.ssh_timeout.total_seconds()
         self.runner.run(Step("wait for SSH", scope, remote.wait, timeout) for scope, remote in self._remotes().items())
         return [
@@ -43,7 +43,7 @@ class SshInfrastructure:
         ]
 
     def preflight(self) -> None:
-        """The bootstrap stage checks the hosts."""
+        """Do nothing: the bootstrap stage checks the hosts."""
 
     def up(self, run: Run) -> dict[str, tuple[Host, ...]]:
         """Claim the hosts."""

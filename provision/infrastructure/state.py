@@ -22,11 +22,11 @@ from provision.files import state_home, write_secret
 
 @dataclass(frozen=True)
 class Run:
-    """One incarnation of an environment, from the first `up` to `down`.
+    """One lifetime of an environment, from the first `up` to `down`.
 
     Attributes:
         expires: RFC 3339; empty for never.
-        location: provider, account and regions or hosts: where `down` has to look.
+        location: provider, account and regions or hosts that `down` must search.
         layout: digest of the settings that cannot change while the environment exists.
         public_key: the SSH client key that cloud machines accept.
         keep: false if a test run created it for itself, and deletes it.
@@ -49,7 +49,7 @@ class Run:
 
     @property
     def tags(self) -> dict[str, str]:
-        """What every resource is created with."""
+        """The tags of every resource."""
         name = self.environment
         return {ENVIRONMENT_TAG: name, RUN_TAG: self.id, EXPIRES_TAG: self.expires, OUTAGES_TAG: name}
 
@@ -82,7 +82,7 @@ class StateDirectory:
         try:
             self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
             self.path.chmod(0o700)
-            held = FileLock(self._lock, thread_local=False).acquire(blocking=False)
+            lock = FileLock(self._lock, thread_local=False).acquire(blocking=False)
         except Timeout:
             raise ProvisionError(
                 "another process is using this environment", where=self.path.name, remedy="wait until it has finished"
@@ -91,11 +91,11 @@ class StateDirectory:
             raise ProvisionError(
                 f"cannot write the state: {error.strerror}", where=str(self.path), remedy="set MESHPROOF_HOME"
             ) from None
-        with held:
+        with lock:
             yield
 
     def read_run(self) -> Run | None:
-        """The current run, if there is one. Raises `ProvisionError` if the file is corrupt."""
+        """Return the current run, if there is one. Raises `ProvisionError` if the file is corrupt."""
         try:
             return Run(**json.loads(self._run.read_bytes()))
         except FileNotFoundError:
@@ -113,11 +113,11 @@ class StateDirectory:
         return run
 
     def kubeconfig(self, region: str) -> Path:
-        """Where the bootstrap stage writes the region's admin kubeconfig."""
+        """Return the path of the region's admin kubeconfig."""
         return self.path / f"{region}.kubeconfig"
 
     def remote(self, region: str, host: Host) -> Remote:
-        """SSH access to a host, with its keys pinned in this directory."""
+        """Return SSH access to a host, with its keys pinned in this directory."""
         return Remote.of(host, self.path / "host-keys" / f"{region}.{host.name}")
 
     def write_nodes(self, hosts: Mapping[str, Sequence[Host]]) -> None:
@@ -130,14 +130,14 @@ class StateDirectory:
         self.write(self._nodes.name, json.dumps([asdict(node) for node in nodes], indent=2))
 
     def read_nodes(self) -> list[NodeAccess]:
-        """Empty until the infrastructure stage has completed."""
+        """Return the nodes; none until the infrastructure stage has completed."""
         return [NodeAccess(**node) for node in json.loads(self._nodes.read_bytes())] if self._nodes.exists() else []
 
     def write(self, name: str, text: str) -> Path:
         """Replace a file atomically, with mode 0600."""
-        draft = self.path / f"{name}.new"
-        write_secret(draft, text.encode())
-        return draft.replace(self.path / name)
+        temporary = self.path / f"{name}.new"
+        write_secret(temporary, text.encode())
+        return temporary.replace(self.path / name)
 
     def generate_key(self) -> str:
         """Write a new SSH client key and return its public half."""

@@ -1,8 +1,7 @@
-"""Outages: a region lost on purpose, and healed whatever happens.
+"""Inject regional outages and roll them back, even after a crash.
 
-Whoever makes an outage writes it down first, in a journal that outlives the process (`journal`), and so whoever comes
-next, a run or `meshproof heal NAME`, heals what is found there before anything else. Where the provider can,
-a dead-man timer in the environment heals it without anybody.
+Each outage is written to a journal before it is injected. The next run, or `meshproof heal NAME`, rolls back what a
+dead process left there. Where the provider supports it, a timer in the environment also ends the outage.
 """
 
 from __future__ import annotations
@@ -18,64 +17,53 @@ from provision.errors import ProvisionError
 
 @dataclass(frozen=True)
 class OutageOrder:
-    """What is to be done to whom.
-
-    Attributes:
-        mode: what.
-        regions: to whom, at once.
-        within: after so long, nobody having healed it, it heals by itself where the provider can.
-    """
+    """An outage to inject into all `regions` at once. It ends by itself after `ttl` if the provider has a timer."""
 
     mode: OutageMode
     regions: tuple[str, ...]
     within: timedelta = timedelta(minutes=5)
 
     def __str__(self) -> str:
-        """In words: "power of us-east-1, us-east-2"."""
+        """Format as "power of us-east-1, us-east-2"."""
         return f"{self.mode.value} of {', '.join(self.regions)}"
 
 
 class Outages(Protocol):
-    """Makes outages in one environment, one at a time."""
+    """Injects outages into one environment, one at a time."""
 
     @property
     def modes(self) -> frozenset[OutageMode]:
-        """What it can do."""
+        """The available outage modes."""
 
-    def begin(self, order: OutageOrder) -> tuple[PodEnd, ...]:
-        """Make it, and return when it has its effect. What a dead process left behind is healed first.
+    def begin(self, request: OutageOrder) -> tuple[PodEnd, ...]:
+        """Heal any abandoned outage, inject this one, and wait until it takes effect.
 
-        Between this and `heal`, SIGTERM and SIGHUP raise KeyboardInterrupt, so that whoever heals in a `finally` does.
+        Until `heal`, SIGTERM and SIGHUP raise KeyboardInterrupt, so that the caller's `finally` block runs.
 
         Returns:
-            how the pods ended that were told to end; none where the mode tells no pod.
+            the termination status of pods that were shut down gracefully; empty in other modes.
 
         Raises:
-            OutageError: it could not be made. What had been done is healed.
+            OutageError: the injection failed and was rolled back.
         """
 
     def give_back(self, region: str) -> tuple[str, ...]:
-        """Put one of several lost regions back, and return what was healed, in words; the others stay lost until then.
-
-        Raises:
-            OutageError: it could not be put back.
-        """
+        """Restore one region of a multi-region outage; return a line per action. Raises `OutageError`."""
 
     def heal(self) -> tuple[str, ...]:
-        """Put everything back that the journal holds, and return what was healed, in words; nothing to do is fine.
+        """Roll back everything in the journal; return a line per action. Idempotent.
 
         Raises:
-            OutageError: something could not be put back, and stays in the journal; or the outage is that of another
-                process, which is still alive.
+            OutageError: a remedy failed and stays in the journal, or another live process owns the outage.
         """
 
 
 KUBERNETES_MODES = frozenset({OutageMode.PODS, OutageMode.POD_EACH, OutageMode.SHUTDOWN, OutageMode.ROUTING})
-"""What can be done through the Kubernetes API, wherever there are database pods and leave to disrupt them."""
+"""The modes that need only the Kubernetes API and database pods."""
 
 PARTITION_MODES = frozenset({OutageMode.ISOLATION, OutageMode.ONE_WAY})
-"""What `outages.partition_image` adds to them."""
+"""The modes that `outages.partition_image` adds."""
 
 
 class OutageError(ProvisionError):
-    """An outage could not be made or healed; the text says what is left, and what to do."""
+    """An outage could not be injected or healed."""

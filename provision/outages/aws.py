@@ -1,4 +1,4 @@
-"""Lose a region on AWS: stop its instances, or deny the other regions in its network ACL.
+"""Inject a regional outage on AWS: stop the region's instances, or deny the other regions in its network ACL.
 
 Network ACLs are stateless, so unlike security groups they also cut established connections.
 """
@@ -89,17 +89,19 @@ class AwsOutages:
 
     @property
     def courses(self) -> dict[OutageMode, Prepare]:
-        """How each mode is prepared."""
+        """The planner of each supported mode."""
         return {
             OutageMode.POWER: partial(self._course, self._power),
             OutageMode.ISOLATION: partial(self._course, self._isolation),
         }
 
-    def _course(self, prepare: Callable[[Ec2], StoppedInstances | DenyEntries], order: OutageOrder) -> Course:
-        faults = {each.region: each for each in _in_regions("prepare outage", self.account, order.regions, prepare)}
+    def _course(self, prepare: Callable[[Ec2], StoppedInstances | DenyEntries], request: OutageOrder) -> Course:
+        faults = {each.region: each for each in _in_regions("prepare outage", self.account, request.regions, prepare)}
 
         def inject() -> tuple[()]:
-            _in_regions(f"{order.mode.value} outage", self.account, faults, lambda ec2: faults[ec2.region].inject(ec2))
+            _in_regions(
+                f"{request.mode.value} outage", self.account, faults, lambda ec2: faults[ec2.region].inject(ec2)
+            )
             return ()
 
         return Course(tuple(faults.values()), inject)
@@ -118,7 +120,7 @@ class AwsOutages:
             "Spot Instances may not start again": any(node.get("InstanceLifecycle") == "spot" for node in nodes),
         }.items():
             if present:
-                raise OutageError(f"the nodes are not stopped: {risk}", remedy="set outages.cloud.modes: [isolation]")
+                raise OutageError(f"cannot stop the nodes: {risk}", remedy="set outages.cloud.modes: [isolation]")
         return StoppedInstances(self.account, ec2.region, [node["InstanceId"] for node in nodes])
 
     def _isolation(self, ec2: Ec2) -> DenyEntries:
@@ -141,7 +143,7 @@ def _deny_entries(acl: Json, cidrs: list[str], other_subnets: set[str]) -> list[
         raise OutageError(
             f"network ACL {name} also serves subnets without nodes; nothing was changed",
             observed=", ".join(sorted(other_subnets)),
-            remedy="give the node subnets a network ACL of their own",
+            remedy="give the node subnets a dedicated network ACL",
         )
     if any(entry["RuleNumber"] <= len(cidrs) for entry in acl["Entries"]):
         raise OutageError(f"rule numbers 1 to {len(cidrs)} of network ACL {name} are not free; nothing was changed")

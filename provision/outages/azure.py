@@ -1,4 +1,4 @@
-"""Lose a region on Azure: power off its VMs, or delete its ends of the VNet peerings.
+"""Inject a regional outage on Azure: power off the region's VMs, or delete its ends of the VNet peerings.
 
 An NSG rule would leave established connections alone, and so would `allowVirtualNetworkAccess`, which only changes what
 the VirtualNetwork service tag matches.
@@ -87,31 +87,31 @@ class AzureOutages:
 
     @property
     def courses(self) -> dict[OutageMode, Prepare]:
-        """How each mode is prepared."""
+        """The planner of each supported mode."""
         return {OutageMode.POWER: self._power, OutageMode.ISOLATION: self._isolation}
 
-    def _power(self, order: OutageOrder) -> Course:
-        """Not deallocation, which shuts the guest down cleanly, erases local disks and gives up the capacity."""
-        ids = [vm["id"] for vm in self._opted_in("vm", "list") if vm["location"] in order.regions]
+    def _power(self, request: OutageOrder) -> Course:
+        """Power off. Deallocation would shut the guest down cleanly, erase local disks and release the capacity."""
+        ids = [vm["id"] for vm in self._opted_in("vm", "list") if vm["location"] in request.regions]
         machines = _run("prepare outage", self.subscription, lambda az: az.each(ids, "vm", "show", "--show-details"))
         remedies = []
-        for region in order.regions:
+        for region in request.regions:
             running = [vm for vm in machines if (vm["location"], vm["powerState"]) == (region, "VM running")]
             require_nodes(self.plan, region, (vm["privateIps"].split(",")[0] for vm in running))
             remedies.append(StoppedMachines(self.subscription, region, [vm["id"] for vm in running]))
-        victims = [vm for remedy in remedies for vm in remedy.machines]
-        return self._course(order, remedies, lambda az: az.each(victims, "vm", "stop", "--skip-shutdown"))
+        targets = [vm for remedy in remedies for vm in remedy.machines]
+        return self._course(request, remedies, lambda az: az.each(targets, "vm", "stop", "--skip-shutdown"))
 
-    def _isolation(self, order: OutageOrder) -> Course:
+    def _isolation(self, request: OutageOrder) -> Course:
         vnets, remedies = self._opted_in("network", "vnet", "list"), []
-        for index, region in enumerate(order.regions):
+        for index, region in enumerate(request.regions):
             # A peering between two lost regions returns with the later one.
-            peers = [each.name for each in self.plan.regions if each.name not in order.regions[index:]]
+            peers = [each.name for each in self.plan.regions if each.name not in request.regions[index:]]
             ends = [self._end(vnets, *pair) for peer in peers for pair in ((region, peer), (peer, region))]
             remedies += [DeletedPeerings(self.subscription, region, ends)] if ends else []
         # One at a time: Azure rejects concurrent changes to a VNet.
         deletions = [(*_PEERING, "delete", "--ids", end["id"]) for remedy in remedies for end in remedy.ends[::2]]
-        return self._course(order, remedies, lambda az: [az(*command) for command in deletions])
+        return self._course(request, remedies, lambda az: [az(*command) for command in deletions])
 
     def _end(self, vnets: list[Json], region: str, peer: str) -> Json:
         remote = {vnet["id"].lower() for vnet in vnets if vnet["location"] == peer}
@@ -132,12 +132,12 @@ class AzureOutages:
         return ends[0]
 
     def _opted_in(self, *command: str) -> list[Json]:
-        found = _run("prepare outage", self.subscription, lambda az: az(*command))
-        return [item for item in found if (item.get("tags") or {}).get(OUTAGES_TAG) == self.plan.name]
+        resources = _run("prepare outage", self.subscription, lambda az: az(*command))
+        return [item for item in resources if (item.get("tags") or {}).get(OUTAGES_TAG) == self.plan.name]
 
-    def _course(self, order: OutageOrder, remedies: Sequence[Remedy], action: Callable[[Az], object]) -> Course:
+    def _course(self, request: OutageOrder, remedies: Sequence[Remedy], action: Callable[[Az], object]) -> Course:
         def inject() -> tuple[()]:
-            _run(f"{order.mode.value} outage", self.subscription, action)
+            _run(f"{request.mode.value} outage", self.subscription, action)
             return ()
 
         return Course(tuple(remedies), inject)
@@ -146,8 +146,8 @@ class AzureOutages:
 def _create_peering(az: Az, end: Json) -> None:
     *_, group, _, _, _, vnet, _, name = end["id"].split("/")
     flags = (word for field, flag in _FLAGS.items() for word in (flag, str(bool(end.get(field))).lower()))
-    place = ("--resource-group", group, "--vnet-name", vnet, "--name", name)
-    az(*_PEERING, "create", *place, "--remote-vnet", end["remoteVirtualNetwork"]["id"], *flags)
+    scope = ("--resource-group", group, "--vnet-name", vnet, "--name", name)
+    az(*_PEERING, "create", *scope, "--remote-vnet", end["remoteVirtualNetwork"]["id"], *flags)
 
 
 def _run(name: str, subscription: str, action: Callable[[Az], T]) -> T:

@@ -1,4 +1,4 @@
-"""What outages through the AWS and Azure APIs have in common. They have no timer: only the journal ends them."""
+"""Helpers for outages through the AWS and Azure APIs. These have no timer: only the journal ends them."""
 
 from __future__ import annotations
 
@@ -56,11 +56,11 @@ def _nodes_ready(cluster: ClusterHandle, step: StepContext) -> bool:
 
 def require_nodes(plan: Plan, name: str, addresses: Iterable[str]) -> None:
     """Raise `OutageError` unless the private addresses of the opted-in, running machines fit the region's plan."""
-    region, found = plan.region(name), sorted(addresses)
-    if len(found) != region.node_count or any(IPv4Address(each) not in region.node_cidr for each in found):
+    region, running = plan.region(name), sorted(addresses)
+    if len(running) != region.node_count or any(IPv4Address(each) not in region.node_cidr for each in running):
         raise OutageError(
             "the machines that are opted in to outages do not match the region's nodes; nothing was changed",
             where=name,
             expected=f"{region.node_count} running in {region.node_cidr} with the tag {OUTAGES_TAG}={plan.name}",
-            observed=", ".join(found) or "none",
+            observed=", ".join(running) or "none",
         )

@@ -1,4 +1,4 @@
-"""A node that the scheduler leaves alone for a moment, and takes into account again whatever happens."""
+"""Cordon a node temporarily, with a journal entry that uncordons it after a crash."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ NODES = "/api/v1/nodes"
 
 @dataclass(frozen=True)
 class Schedulable:
-    """A node that was cordoned takes new pods again."""
+    """The remedy for a cordoned node."""
 
     kind: ClassVar[str] = "schedulable"
 
@@ -28,39 +28,39 @@ class Schedulable:
     node: str
 
     def apply(self) -> str:
-        """Uncordon it, unless somebody has done so meanwhile. Raises OutageError."""
-        what = f"{self.region}: node {self.node}"
+        """Uncordon the node if it is still cordoned. Raises OutageError."""
+        subject = f"{self.region}: node {self.node}"
         with connected(ClusterHandle(self.region, self.kubeconfig, self.context), OutageError) as api:
             if not is_cordoned(api, self.node):
-                return f"{what} is not cordoned"
+                return f"{subject} is not cordoned"
             api.patch(f"{NODES}/{self.node}", {"spec": {"unschedulable": None}})
-        return f"{what} uncordoned"
+        return f"{subject} uncordoned"
 
 
 @contextmanager
 def node_cordoned(fleet: Fleet, region: str, node: str) -> Iterator[None]:
-    """While this lasts, a node gets no new pods. It is written down before, and uncordoned afterwards.
+    """Keep a node cordoned for the duration of the block.
 
     Raises:
-        OutageError: it is cordoned already, or the API refused.
+        OutageError: the node is already cordoned, or an API request failed.
     """
     handle = fleet.cluster(region)
-    with journaled(fleet) as write_down:
+    with journaled(fleet) as record:
         with connected(handle, OutageError) as api:
             if is_cordoned(api, node):
                 raise OutageError(
-                    "a node that is to be cordoned is so already",
+                    "the node is already cordoned",
                     where=f"{region}: node {node}",
-                    cause="somebody is draining it",
+                    cause="a drain is in progress",
                     remedy=f"try again later, or kubectl --context {handle.context} uncordon {node}",
                 )
-            write_down(f"{node} of {region} cordoned", [Schedulable(region, handle.kubeconfig, handle.context, node)])
+            record(f"{node} of {region} cordoned", [Schedulable(region, handle.kubeconfig, handle.context, node)])
             api.patch(f"{NODES}/{node}", {"spec": {"unschedulable": True}})
         yield
 
 
 def is_cordoned(api: Cluster, node: str) -> bool:
-    """Whether a node is there that takes no new pods. Raises ApiError."""
-    # Listed, as the verifier may: to get a single node would be a right of its own.
-    found = api.items(NODES, fieldSelector=f"metadata.name={node}")
-    return any(each["spec"].get("unschedulable") for each in found)
+    """Return whether the node exists and is unschedulable. Raises ApiError."""
+    # The verifier's RBAC role grants list on nodes, but not get.
+    nodes = api.items(NODES, fieldSelector=f"metadata.name={node}")
+    return any(each["spec"].get("unschedulable") for each in nodes)

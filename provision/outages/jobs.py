@@ -18,17 +18,17 @@ START_TIMEOUT = timedelta(minutes=2)
 
 
 def unique_name(purpose: str) -> str:
-    """A name for one outage's objects, so that those of an earlier outage cannot interfere."""
+    """Return a name for one outage's objects, so that those of an earlier outage cannot interfere."""
     return f"meshproof-{purpose}-{secrets.token_hex(4)}"
 
 
 def jobs_path(namespace: str) -> str:
-    """The API path of a namespace's Jobs."""
+    """Return the API path of a namespace's Jobs."""
     return f"/apis/batch/v1/namespaces/{namespace}/jobs"
 
 
 def pod_template(fleet: Fleet, name: str, **spec: object) -> KubeObject:
-    """A template for Linux pods that `outage_pods` finds, with the probes' pull secret."""
+    """Return a template for Linux pods that `outage_pods` finds, with the probes' pull secret."""
     defaults = {
         "nodeSelector": {"kubernetes.io/os": "linux"},
         "imagePullSecrets": [{"name": fleet.probe_pull_secret}] if fleet.probe_pull_secret else [],
@@ -49,7 +49,7 @@ def create_job(api: Cluster, namespace: str, name: str, **spec: object) -> None:
 
 
 def find_job(api: Cluster, namespace: str, name: str) -> KubeObject:
-    """The Job; {} if there is none. Raises ApiError."""
+    """Return the Job; {} if there is none. Raises ApiError."""
     return next(iter(api.items(jobs_path(namespace), labelSelector=f"{LABEL}={name}")), {})
 
 
@@ -63,12 +63,12 @@ def delete_job(api: Cluster, namespace: str, name: str) -> None:
 
 
 def outage_pods(api: Cluster, namespace: str, name: str) -> list[KubeObject]:
-    """The pods of `pod_template`. Raises ApiError."""
+    """Return the pods of `pod_template`. Raises ApiError."""
     return api.items(f"/api/v1/namespaces/{namespace}/pods", labelSelector=f"{LABEL}={name}")
 
 
 def is_running(pod: KubeObject) -> bool:
-    """Whether its container runs and it is not being deleted."""
+    """Return whether its container runs and it is not being deleted."""
     statuses = pod["status"].get("containerStatuses", ())
     return any("running" in each["state"] for each in statuses) and not pod["metadata"].get("deletionTimestamp")
 
@@ -82,13 +82,15 @@ def wait_for_pods(api: Cluster, namespace: str, name: str, count: int, *, remedy
     pods = Retrying(
         wait=wait_fixed(0.5),
         stop=stop_after_delay(START_TIMEOUT),
-        retry=retry_if_result(lambda found: sum(map(is_running, found)) < count and not any(map(_failure, found))),
+        retry=retry_if_result(
+            lambda current: sum(map(is_running, current)) < count and not any(map(_failure, current))
+        ),
         retry_error_callback=lambda _: outage_pods(api, namespace, name),
     )(outage_pods, api, namespace, name)
     if (running := sum(map(is_running, pods))) < count:
         reasons = {_failure(pod) or _waiting_for(pod) for pod in pods if not is_running(pod)}
         raise OutageError(
-            f"{running} of {count} pods of {name} started, so the outage was not made",
+            f"{running} of {count} pods of {name} started, so the outage was not injected",
             where=f"{api.region}: namespace {namespace}",
             observed="; ".join(sorted(reasons)) or f"pods were not created; see kubectl -n {namespace} events",
             remedy=remedy,
@@ -101,11 +103,13 @@ def _statuses(pod: KubeObject) -> list[KubeObject]:
 
 
 def _failure(pod: KubeObject) -> str:
-    """The last line of a container that has failed; "" if none has."""
+    """Return the last line of a container that has failed; "" if none has."""
     for status in _statuses(pod):
-        ended = status["state"].get("terminated") or status.get("lastState", {}).get("terminated") or {}
-        if ended.get("exitCode"):
-            return str(ended.get("message", "")).strip().rpartition("\n")[2] or f"exit code {ended['exitCode']}"
+        terminated = status["state"].get("terminated") or status.get("lastState", {}).get("terminated") or {}
+        if terminated.get("exitCode"):
+            return (
+                str(terminated.get("message", "")).strip().rpartition("\n")[2] or f"exit code {terminated['exitCode']}"
+            )
     return ""
 
 

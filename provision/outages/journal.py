@@ -1,7 +1,6 @@
-"""The journal: what is broken on purpose, who broke it, and how it is put back; written before anything is broken.
+"""A write-ahead journal of injected outages, from which another process can roll them back.
 
-One file for each environment, readable by its owner only. That of a lab is in the lab's folder and goes with it; those
-of other environments are beside the labs.
+Each environment has one JSON file (mode 0600): in its state directory, or under `outages/` if it is attached.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from provision.outages.recovery import Remedy
 from provision.process import Process
 
 LAB_JOURNAL = "outage.json"
-"""The journal's name in a lab's folder."""
+"""The journal's file name in a state directory."""
 
 RUNS = ".runs"
 """Suffix of the directory beside an environment's journal that holds a journal for each run."""
@@ -31,14 +30,13 @@ RUNS = ".runs"
 
 @dataclass(frozen=True)
 class Entry:
-    """An outage that is under way, or was left behind.
+    """An active or abandoned outage. The field names are the journal's JSON keys.
 
     Attributes:
-        environment: its name.
-        outage: what was ordered, in words.
-        owner: the process that made it.
-        begun: when, in RFC 3339 form.
-        remedies: what is to be done, in this order.
+        outage: a human-readable description.
+        owner: the process that injected it.
+        begun: the start time (RFC 3339).
+        remedies: the rollback actions, in order.
     """
 
     environment: str
@@ -49,13 +47,13 @@ class Entry:
 
     @property
     def is_anothers(self) -> bool:
-        """Whether another process made it, which is still alive and will heal it."""
+        """Whether the owner is another running process, which will heal the outage itself."""
         return self.owner.alive and self.owner != Process.of(os.getpid())
 
     def __str__(self) -> str:
-        """In words, for people: what, since when, and by whom."""
-        state = "which is alive" if self.owner.alive else "which is dead"
-        return f"{self.outage}, since {self.begun}, made by process {self.owner.pid}, {state}"
+        """Describe the outage, its start time and its owner."""
+        state = "running" if self.owner.alive else "exited"
+        return f"{self.outage}, since {self.begun}, injected by process {self.owner.pid} ({state})"
 
 
 @dataclass(frozen=True)
@@ -64,21 +62,13 @@ class Journal:
 
     path: Path
 
-    def write(self, environment: str, order: OutageOrder | str, remedies: tuple[Remedy, ...]) -> None:
-        """Write an outage down; when this returns, it is on the disk.
-
-        Raises:
-            OutageError: it cannot be written.
-        """
+    def write(self, environment: str, outage: OutageOrder | str, remedies: tuple[Remedy, ...]) -> None:
+        """Record an outage durably (fsync). Raises `OutageError`."""
         begun = datetime.now(UTC).isoformat(timespec="seconds")
-        self._store(Entry(environment, str(order), Process.of(os.getpid()), begun, remedies))
+        self._store(Entry(environment, str(outage), Process.of(os.getpid()), begun, remedies))
 
     def read(self) -> Entry | None:
-        """What is written there; None when nothing is.
-
-        Raises:
-            OutageError: it cannot be understood.
-        """
+        """Return the entry, if any. Raises `OutageError` if the file is unreadable or corrupt."""
         try:
             data = json.loads(self.path.read_bytes())
             return Entry(
@@ -92,17 +82,17 @@ class Journal:
             return None
         except (OSError, ValueError, TypeError, KeyError) as error:
             raise OutageError(
-                "the journal of an outage cannot be read, so nobody knows what is still broken",
+                "the outage journal cannot be read, so an outage may still be active",
                 where=str(self.path),
                 observed=f"{type(error).__name__}: {error}",
                 cause="it was edited, or written by another version of this project",
                 remedy="restore the environment by hand (docs/guides/outages.md describes each outage), then delete "
-                "the file; a lab is best taken down",
+                "the file; for a lab, run `meshproof lab down`",
             ) from None
 
     @property
     def summary(self) -> str:
-        """What is written there, in a line for people; "" when nothing is."""
+        """A one-line description of the entry; "" if there is none."""
         try:
             entry = self.read()
         except OutageError as error:
@@ -110,54 +100,48 @@ class Journal:
         return str(entry) if entry else ""
 
     def heal(self, region: str = "") -> tuple[str, ...]:
-        """Apply every remedy that the journal holds, then remove it. One that fails does not keep the others from it.
-
-        Args:
-            region: apply only what gives that region back; the rest stays in the journal.
-
-        Returns:
-            what was done, in words.
+        """Apply all remedies, or those of one `region`, and return a line per action. Continues past failures.
 
         Raises:
-            OutageError: a remedy failed, and what failed stays in the journal; or its owner is alive and not us.
+            OutageError: a remedy failed and stays in the journal, or another live process owns the outage.
         """
         entry = self.read()
         if entry is None:
             return ()
         if entry.is_anothers:
             raise OutageError(
-                "an outage is under way in this environment, made by another process that is still alive",
+                "another running process has an active outage in this environment",
                 where=entry.environment,
                 observed=str(entry),
-                remedy=f"wait until process {entry.owner.pid} has ended, or end it: it heals then, or you may",
+                remedy=f"wait for process {entry.owner.pid} or terminate it; it heals the outage on exit",
             )
         healed, failed, errors = [], [], []
-        left = [each for each in entry.remedies if region not in ("", each.region)]
-        for each in entry.remedies:
-            if each in left:
+        deferred = [action for action in entry.remedies if region not in ("", action.region)]
+        for action in entry.remedies:
+            if action in deferred:
                 continue
             try:
-                healed.append(each.apply())
+                healed.append(action.apply())
             except OutageError as error:
-                failed.append(each)
+                failed.append(action)
                 errors.append(str(error))
-        if failed or left:
-            self._store(replace(entry, remedies=(*failed, *left)))
+        if failed or deferred:
+            self._store(replace(entry, remedies=(*failed, *deferred)))
         if failed:
             raise OutageError(
                 f"{entry.outage} could not be healed",
                 where=entry.environment,
                 observed="; ".join(errors),
-                remedy=f"meshproof heal {entry.environment} tries again what is left",
+                remedy=f"meshproof heal {entry.environment} retries the failed steps",
             )
-        if left:
+        if deferred:
             return tuple(healed)
         self.path.unlink(missing_ok=True)
         _sync_folder(self.path.parent)
         return (f"{entry.outage}: over", *healed)
 
     def heal_abandoned(self) -> tuple[str, ...]:
-        """As `heal`, and nothing where the outage is that of another process that is alive. Raises OutageError."""
+        """Heal the outage unless another live process owns it. Raises OutageError."""
         entry = self.read()
         return () if entry is None or entry.is_anothers else self.heal()
 
@@ -166,27 +150,27 @@ class Journal:
             **asdict(replace(entry, remedies=())),
             "remedies": list(map(recovery.to_json, entry.remedies)),
         }
-        draft = self.path.with_suffix(".new")
+        temporary = self.path.with_suffix(".new")
         try:
             self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+            descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
             with os.fdopen(descriptor, "w", encoding="utf-8") as file:
                 json.dump(data, file, indent=2)
                 file.flush()
                 os.fsync(descriptor)
-            draft.replace(self.path)
+            temporary.replace(self.path)
             _sync_folder(self.path.parent)
         except OSError as error:
             raise OutageError(
-                "the journal of the outage cannot be written, and without it nothing is broken",
+                "the outage journal cannot be written, and no outage is injected without it",
                 where=str(self.path),
                 observed=str(error),
-                remedy="make room or give leave there, or name another folder by MESHPROOF_HOME",
+                remedy="check disk space and permissions, or set MESHPROOF_HOME to another directory",
             ) from None
 
 
 def journal_of(fleet: Fleet) -> Journal:
-    """The journal of that environment."""
+    """Return the environment's outage journal."""
     if fleet.state_dir is not None:
         return Journal(Path(fleet.state_dir) / LAB_JOURNAL)
     apis = "\n".join(f"{handle.kubeconfig} {handle.context}" for handle in fleet.clusters)
@@ -194,20 +178,22 @@ def journal_of(fleet: Fleet) -> Journal:
 
 
 def run_journal(fleet: Fleet, run: str) -> Journal:
-    """The journal of a run's probe pods. Unlike outages, several runs may be under way in one environment."""
+    """Return the journal of a run's probe pods. Unlike outages, runs may be concurrent."""
     return Journal(journal_of(fleet).path.with_suffix(RUNS) / f"{run}.json")
 
 
 def run_journals(fleet: Fleet) -> list[Journal]:
-    """The journals of all runs in that environment that have not removed their probe pods."""
+    """Return the journals of all runs in that environment that have not removed their probe pods."""
     return _journals_in(journal_of(fleet).path.with_suffix(RUNS))
 
 
 def run_journals_of(environment: str) -> list[Journal]:
-    """As `run_journals`, for the environments of that name."""
-    own = [(folder / LAB_JOURNAL).with_suffix(RUNS) for folder in _state_directories() if folder.name == environment]
-    others = [path for path in _root().glob(f"*{RUNS}") if path.stem.rpartition("-")[0] == _readable(environment)]
-    return _journals_in(*own, *others)
+    """Return the run journals of all environments with this name."""
+    managed = [
+        (folder / LAB_JOURNAL).with_suffix(RUNS) for folder in _state_directories() if folder.name == environment
+    ]
+    attached = [path for path in _root().glob(f"*{RUNS}") if path.stem.rpartition("-")[0] == _readable(environment)]
+    return _journals_in(*managed, *attached)
 
 
 def _journals_in(*folders: Path) -> list[Journal]:
@@ -215,12 +201,12 @@ def _journals_in(*folders: Path) -> list[Journal]:
 
 
 def journals_of(environment: str) -> tuple[Journal, ...]:
-    """The journals of environments of that name: a lab and another one may have the same."""
+    """Return the outage journals of all environments with this name, which need not be unique."""
     return tuple(journal for name, journal in journals() if name == _readable(environment))
 
 
 def journals() -> Iterator[tuple[str, Journal]]:
-    """Every journal of this user that holds something, and its environment's name: of labs, then of others."""
+    """Yield (environment name, journal) for each of the user's non-empty outage journals."""
     for folder in _state_directories():
         if (path := folder / LAB_JOURNAL).exists():
             yield folder.name, Journal(path)
@@ -230,7 +216,6 @@ def journals() -> Iterator[tuple[str, Journal]]:
 
 
 def _state_directories() -> list[Path]:
-    """Those of named labs, then of provisioned environments. Each has the name of its environment."""
     return [*sorted(labs_root().glob("*/")), *sorted(state_home().glob("environments/*/"))]
 
 
@@ -239,12 +224,11 @@ def _root() -> Path:
 
 
 def _readable(environment: str) -> str:
-    """The environment's name as far as a file can have it."""
     return re.sub(r"[^\w.-]+", "_", environment)
 
 
 def _sync_folder(folder: Path) -> None:
-    """A file's name is part of its folder, and is on the disk only once the folder is."""
+    """Fsync a directory, to make a rename or unlink in it durable."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)

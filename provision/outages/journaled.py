@@ -1,4 +1,4 @@
-"""Outages that are written down before they are made: what all providers have in common."""
+"""Run an outage for any provider: journal its rollback, inject it, and heal it on errors and signals."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ ENDINGS = (signal.SIGTERM, signal.SIGHUP)
 
 @dataclass(frozen=True)
 class Course:
-    """How one outage goes.
+    """How to inject one outage and roll it back.
 
     Attributes:
-        remedies: what undoes it, known before it is made.
-        harm: does it, and returns when the effect is seen. Raises OutageError.
+        remedies: the rollback actions, determined before injection.
+        inject: returns when the outage has taken effect. Raises OutageError.
     """
 
     remedies: tuple[Remedy, ...]
@@ -32,79 +32,72 @@ class Course:
 
 
 Prepare = Callable[[OutageOrder], Course]
-"""Looks at the environment, changes nothing, and says how the outage goes. Raises OutageError."""
+"""Plans an outage without changing the environment. Raises OutageError."""
 
 
 class JournaledOutages:
-    """Makes outages of one environment.
+    """Implements `provision.outages.Outages` for the modes that have a planner and that the fleet allows."""
 
-    Args:
-        fleet: the environment.
-        courses: how each mode is prepared; those that the fleet does not list stay unused.
-    """
-
-    def __init__(self, fleet: Fleet, courses: Mapping[OutageMode, Prepare]) -> None:
+    def __init__(self, fleet: Fleet, planners: Mapping[OutageMode, Prepare]) -> None:
         self._environment = fleet.plan.name
         self._regions = {handle.region for handle in fleet.clusters}
         self._journal = journal_of(fleet)
         allowed = fleet.outage_modes if Capability.DISRUPTION in fleet.capabilities else frozenset()
-        self._prepare = {mode: prepare for mode, prepare in courses.items() if mode in allowed}
+        self._prepare = {mode: planner for mode, planner in planners.items() if mode in allowed}
         self._unwound = ExitStack()
 
     @property
     def modes(self) -> frozenset[OutageMode]:
-        """What can be done here."""
+        """The available outage modes."""
         return frozenset(self._prepare)
 
-    def begin(self, order: OutageOrder) -> tuple[PodEnd, ...]:
-        """Make it, and return when it has its effect; see `provision.outages.Outages`."""
-        if order.mode not in self._prepare:
+    def begin(self, request: OutageOrder) -> tuple[PodEnd, ...]:
+        """Journal and inject the outage."""
+        if request.mode not in self._prepare:
             raise OutageError(
-                f"an outage of mode {order.mode.value} cannot be made here",
+                f"outage mode {request.mode.value} is not available",
                 where=self._environment,
-                expected=f"one of {', '.join(sorted(mode.value for mode in self.modes)) or 'none at all'}",
+                expected=f"one of {', '.join(sorted(mode.value for mode in self.modes)) or 'none'}",
             )
-        if not order.regions or not self._regions.issuperset(order.regions):
+        if not request.regions or not self._regions.issuperset(request.regions):
             raise OutageError(
-                "an outage of no region of this environment",
+                "the outage's regions are missing or unknown",
                 where=self._environment,
                 expected=f"one or more of {', '.join(sorted(self._regions))}",
-                observed=", ".join(order.regions) or "none",
+                observed=", ".join(request.regions) or "none",
             )
         self._journal.heal()
-        course = self._prepare[order.mode](order)
+        steps = self._prepare[request.mode](request)
         self._unwound.enter_context(unwound_by_signals())
         try:
-            self._journal.write(self._environment, order, course.remedies)
-            return course.harm()
+            self._journal.write(self._environment, request, steps.remedies)
+            return steps.harm()
         except BaseException:
             self.heal()
             raise
 
     def heal(self) -> tuple[str, ...]:
-        """Put everything back that the journal holds; see `provision.outages.Outages`."""
+        """Roll back the outage and restore the signal handlers."""
         try:
             return self._journal.heal()
         finally:
             self._unwound.close()
 
     def give_back(self, region: str) -> tuple[str, ...]:
-        """Put back what makes one of several lost regions; see `provision.outages.Outages`."""
+        """Roll back one region's part of the outage."""
         return self._journal.heal(region)
 
 
 WriteDown = Callable[[str, Sequence[Remedy]], None]
-"""Takes what is about to be broken, in words, and what undoes it. Raises OutageError when it cannot be written."""
+"""Journals the description and the remedies of a fault before its injection. Raises OutageError."""
 
 
 @contextmanager
 def journaled(fleet: Fleet) -> Iterator[WriteDown]:
-    """While this lasts, things may be broken once they are written down; afterwards they are put back.
-
-    What a dead process left behind is healed first.
+    """Heal any abandoned outage, yield a function that journals a fault, and heal that fault on exit.
 
     Raises:
-        OutageError: another outage is under way, or something could not be put back, and stays in the journal.
+        OutageError: another outage is active, or a remedy failed and stays in the journal.
     """
     journal = journal_of(fleet)
     journal.heal()
@@ -117,7 +110,7 @@ def journaled(fleet: Fleet) -> Iterator[WriteDown]:
 
 @contextmanager
 def unwound_by_signals() -> Iterator[None]:
-    """While this lasts, a signal that would end this process on the spot unwinds it, as Ctrl-C does."""
+    """Turn SIGTERM and SIGHUP into KeyboardInterrupt inside the block. Has no effect outside the main thread."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return

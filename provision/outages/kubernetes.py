@@ -1,4 +1,4 @@
-"""Outages that are made through the Kubernetes API: of any provider that may write there."""
+"""Inject outages through the Kubernetes API: kill or delete pods, scale to zero, or partition a region."""
 
 from __future__ import annotations
 
@@ -28,11 +28,7 @@ from provision.outages.sigkill import kill_all
 
 
 class KubernetesOutages:
-    """How outages of a fleet go that need nothing but the Kubernetes API.
-
-    Args:
-        fleet: which clusters.
-    """
+    """Plans the outages that need only the Kubernetes API."""
 
     def __init__(self, fleet: Fleet) -> None:
         self._fleet = fleet
@@ -40,18 +36,18 @@ class KubernetesOutages:
 
     @property
     def courses(self) -> dict[OutageMode, Prepare]:
-        """How each mode is prepared."""
+        """The planner of each supported mode."""
         partitions = PARTITION_MODES if self._fleet.partition_image else ()
         return {
             **dict.fromkeys(partitions, partial(partition_course, self._fleet)),
             OutageMode.PODS: self._all_pods,
-            OutageMode.POD_EACH: lambda order: Course((), partial(self._first_pods, order, killed=True)),
-            OutageMode.SHUTDOWN: lambda order: Course((), partial(self._first_pods, order, killed=False)),
-            OutageMode.ROUTING: lambda order: Course((), partial(self._routing, order)),
+            OutageMode.POD_EACH: lambda request: Course((), partial(self._first_pods, request, killed=True)),
+            OutageMode.SHUTDOWN: lambda request: Course((), partial(self._first_pods, request, killed=False)),
+            OutageMode.ROUTING: lambda request: Course((), partial(self._routing, request)),
         }
 
-    def _all_pods(self, order: OutageOrder) -> Course:
-        """PODS: killed, and kept away by a StatefulSet of no replicas. How many it had is read before."""
+    def _all_pods(self, request: OutageOrder) -> Course:
+        """Kill all database pods and scale their StatefulSet to zero."""
         remedies = tuple(
             with_timer(
                 self._fleet,
@@ -59,43 +55,43 @@ class KubernetesOutages:
                     self._fleet.cluster(region), self._plan.namespace(region), STATEFUL_SETS, self._plan.service
                 ),
             )
-            for region in order.regions
+            for region in request.regions
         )
 
-        def harm() -> tuple[PodEnd, ...]:
-            for had in remedies:
-                start_timer(self._fleet, had, order.within)
-            doomed = [self._pods(region) for region in order.regions]
-            kill_all(doomed)
-            for had in remedies:
-                with connected(self._fleet.cluster(had.region), OutageError) as api:
-                    scale(api, had.path, 0)
-            all_ends(doomed)
+        def inject() -> tuple[PodEnd, ...]:
+            for workload in remedies:
+                start_timer(self._fleet, workload, request.within)
+            targets = [self._pods(region) for region in request.regions]
+            kill_all(targets)
+            for workload in remedies:
+                with connected(self._fleet.cluster(workload.region), OutageError) as api:
+                    scale(api, workload.path, 0)
+            all_ends(targets)
             return ()
 
-        return Course(remedies, harm)
+        return Course(remedies, inject)
 
-    def _first_pods(self, order: OutageOrder, *, killed: bool) -> tuple[PodEnd, ...]:
-        """SHUTDOWN, and POD_EACH when they are killed before: the first pod of each region is deleted."""
+    def _first_pods(self, request: OutageOrder, *, killed: bool) -> tuple[PodEnd, ...]:
+        """Delete each region's database pod 0, after a SIGKILL if `killed`."""
         name = f"{self._plan.service}-0"
-        doomed = [self._pods(region, lambda pod: bool(pod["metadata"]["name"] == name)) for region in order.regions]
+        targets = [self._pods(region, lambda pod: bool(pod["metadata"]["name"] == name)) for region in request.regions]
         if killed:
-            kill_all(doomed)
-        for pods in doomed:
+            kill_all(targets)
+        for pods in targets:
             delete(pods)
-        ends = all_ends(doomed)
-        return () if killed else ends
+        terminations = all_ends(targets)
+        return () if killed else terminations
 
-    def _routing(self, order: OutageOrder) -> tuple[PodEnd, ...]:
-        """ROUTING: what is deleted is made anew by whom it belongs to."""
-        doomed = [routing_pods(self._fleet, region) for region in order.regions]
-        for pods in doomed:
+    def _routing(self, request: OutageOrder) -> tuple[PodEnd, ...]:
+        """Delete the mesh control plane's pods; their controllers recreate them."""
+        targets = [routing_pods(self._fleet, region) for region in request.regions]
+        for pods in targets:
             delete(pods, grace=1)
-        all_ends(doomed)
+        all_ends(targets)
         return ()
 
-    def _pods(self, region: str, chosen: Callable[[KubeObject], bool] = lambda pod: True) -> Doomed:
+    def _pods(self, region: str, predicate: Callable[[KubeObject], bool] = lambda pod: True) -> Doomed:
         handle, namespace = self._fleet.cluster(region), self._plan.namespace(region)
         with connected(handle, OutageError) as api:
             selector = selector_of(api, workload_path(namespace, STATEFUL_SETS, self._plan.service))
-        return find(handle, namespace, selector, chosen)
+        return find(handle, namespace, selector, predicate)

@@ -57,30 +57,30 @@ class Partition:
         return f"{self.region}: partition lifted"
 
 
-def partition_course(fleet: Fleet, order: OutageOrder) -> Course:
-    """Prepare an outage of mode isolation or one-way. Nothing is cut unless every node has a working pod."""
+def partition_course(fleet: Fleet, request: OutageOrder) -> Course:
+    """Plan an isolation or one-way outage. No rule is loaded unless every node has a working pod."""
     name = jobs.unique_name("partition")
     partitions = tuple(
         Partition(handle.region, handle.kubeconfig, handle.context, fleet.probe_namespace, name)
-        for handle in map(fleet.cluster, order.regions)
+        for handle in map(fleet.cluster, request.regions)
     )
 
-    def harm() -> tuple[PodEnd, ...]:
+    def inject() -> tuple[PodEnd, ...]:
         started = time.monotonic()
         startup = (len(partitions) * jobs.START_TIMEOUT + 2 * EXEC_TIMEOUT).total_seconds()
         pods = [(each, pod) for each in partitions for pod in _deploy(fleet, each, ceil(startup))]
-        _run_nft(pods, ruleset(fleet.plan, order, name))
-        lifetime = ceil(time.monotonic() - started + order.within.total_seconds()) + 1
+        _run_nft(pods, ruleset(fleet.plan, request, name))
+        lifetime = ceil(time.monotonic() - started + request.within.total_seconds()) + 1
         for each in partitions:
             with connected(each.handle, OutageError) as api:
                 api.patch(f"{jobs.jobs_path(each.namespace)}/{name}", {"spec": {"activeDeadlineSeconds": lifetime}})
         return ()
 
-    return Course(partitions, harm)
+    return Course(partitions, inject)
 
 
-def ruleset(plan: Plan, order: OutageOrder, table: str) -> str:
-    """An nft script that drops traffic to and, unless one-way, from the other regions for `order.within`.
+def ruleset(plan: Plan, request: OutageOrder, table: str) -> str:
+    """Return an nft script that drops traffic to and, unless one-way, from the other regions for `request.ttl`.
 
     The rules are stateless, so they cut established connections too. Postrouting sees addresses after DNAT, and the
     outer packets of tunnels. Other addresses of the VPCs, where the runner may be, stay reachable.
@@ -88,12 +88,12 @@ def ruleset(plan: Plan, order: OutageOrder, table: str) -> str:
     cidrs = collapse_addresses(
         cidr
         for region in plan.regions
-        if region.name not in order.regions
+        if region.name not in request.regions
         for cidr in (region.node_cidr, region.pod_cidr, *([region.service_cidr] if plan.services_routed else []))
     )
     # A timeout of 0 means none at all.
-    elements = ", ".join(f"{cidr} timeout {max(1, ceil(order.within.total_seconds()))}s" for cidr in cidrs)
-    hooks = {"postrouting": "daddr"} | ({} if order.mode is OutageMode.ONE_WAY else {"prerouting": "saddr"})
+    elements = ", ".join(f"{cidr} timeout {max(1, ceil(request.within.total_seconds()))}s" for cidr in cidrs)
+    hooks = {"postrouting": "daddr"} | ({} if request.mode is OutageMode.ONE_WAY else {"prerouting": "saddr"})
     chains = "".join(
         f"  chain {hook} {{ type filter hook {hook} priority -450; ip {address} @remote counter drop; }}\n"
         for hook, address in hooks.items()
@@ -150,11 +150,11 @@ def _run_nft(pods: Sequence[tuple[Partition, KubeObject]], script: str) -> None:
     def run(partition: Partition, pod: KubeObject) -> None:
         name, command = pod["metadata"]["name"], ["sh", "-c", _RUN_NFT, script]
         with connected(partition.handle, OutageError) as api:
-            done = api.exec(partition.namespace, name, command, within=EXEC_TIMEOUT, container=CONTAINER)
-        if done.exit_code:
-            output = " ".join(done.stderr.decode(errors="replace").split())
+            process = api.exec(partition.namespace, name, command, within=EXEC_TIMEOUT, container=CONTAINER)
+        if process.exit_code:
+            output = " ".join(process.stderr.decode(errors="replace").split())
             where = f"{partition.region}: node {pod['spec']['nodeName']}"
-            raise OutageError("nft failed", where=where, observed=output or f"exit code {done.exit_code}")
+            raise OutageError("nft failed", where=where, observed=output or f"exit code {process.exit_code}")
 
     with ThreadPoolExecutor(max_workers=64) as pool:
         results = [pool.submit(run, *each) for each in pods]

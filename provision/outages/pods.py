@@ -1,4 +1,4 @@
-"""Pods that are to end: found, told, and watched until they are gone."""
+"""Select the target pods of an outage, delete them, and watch until they have terminated."""
 
 from __future__ import annotations
 
@@ -18,20 +18,20 @@ from provision.outages import OutageError
 from provision.outages.replicas import listed, pods_of
 
 GONE_AFTER_GRACE = timedelta(seconds=60)
-"""How much longer than its grace period a pod may take to be gone: kubelet and API server have their own pace."""
+"""Time beyond the grace period for the kubelet and the API server to remove a pod."""
 
 DEFAULT_GRACE_S = 30.0
-"""What Kubernetes gives a pod that does not say."""
+"""The Kubernetes default of terminationGracePeriodSeconds."""
 
 
 @dataclass(frozen=True)
 class Doomed:
-    """Pods of one namespace that are about to end.
+    """Pods of one namespace that an outage terminates.
 
     Attributes:
-        selector: labels of theirs, and perhaps of others.
-        version: from which changes of them can be watched.
-        found: when that was (s, monotonic clock).
+        selector: a label selector that matches at least these pods.
+        resource_version: of the list, to start a watch from.
+        listed_at: seconds on the monotonic clock.
     """
 
     handle: ClusterHandle
@@ -42,89 +42,74 @@ class Doomed:
     found: float
 
 
-def find(handle: ClusterHandle, namespace: str, selector: str, chosen: Callable[[KubeObject], bool]) -> Doomed:
-    """The pods that are to end.
-
-    Args:
-        handle: of the cluster.
-        namespace: theirs.
-        selector: labels of theirs ("k8s-app=calico-node").
-        chosen: which of those that the selector finds.
+def find(handle: ClusterHandle, namespace: str, selector: str, predicate: Callable[[KubeObject], bool]) -> Doomed:
+    """Return the pods that match both the label selector and the predicate.
 
     Raises:
-        OutageError: there are none, or the API refuses.
+        OutageError: no pod matches, or an API request failed.
     """
     with connected(handle, OutageError) as api:
         pods, version = listed(api, namespace, selector)
-    doomed = tuple(filter(chosen, pods))
-    if not doomed:
-        raise OutageError("no such pod is there", where=f"{handle.region}: {namespace}", expected=selector)
-    return Doomed(handle, namespace, selector, doomed, version, time.monotonic())
+    targets = tuple(filter(predicate, pods))
+    if not targets:
+        raise OutageError("no matching pod", where=f"{handle.region}: {namespace}", expected=selector)
+    return Doomed(handle, namespace, selector, targets, version, time.monotonic())
 
 
-def delete(doomed: Doomed, *, grace: int | None = None) -> None:
-    """Tell pods to end.
-
-    Args:
-        doomed: which.
-        grace: how much time they get (s); what they ask for when it is None.
-
-    Raises:
-        OutageError: the API refuses.
-    """
-    with connected(doomed.handle, OutageError) as api:
-        for pod in doomed.pods:
-            api.delete(f"{pods_of(doomed.namespace)}/{pod['metadata']['name']}", grace_seconds=grace)
+def delete(targets: Doomed, *, grace: int | None = None) -> None:
+    """Delete the pods with a grace period of `grace` seconds, by default their own. Raises `OutageError`."""
+    with connected(targets.handle, OutageError) as api:
+        for pod in targets.pods:
+            api.delete(f"{pods_of(targets.namespace)}/{pod['metadata']['name']}", grace_seconds=grace)
 
 
-def all_ends(doomed: Sequence[Doomed]) -> tuple[PodEnd, ...]:
-    """Return when all those pods are gone; and how each ended.
+def all_ends(targets: Sequence[Doomed]) -> tuple[PodEnd, ...]:
+    """Wait until all pods are removed and return their termination status.
 
     Raises:
-        OutageError: one is still there long after its grace period.
+        OutageError: a pod still exists `DELETION_MARGIN` after its grace period.
     """
-    # Only watched in threads: whoever is interrupted here heals at once, and no thread does harm after that.
-    pool = ThreadPoolExecutor(max_workers=max(1, len(doomed)))
+    # The threads only watch, so an interrupted caller can heal at once without racing against them.
+    pool = ThreadPoolExecutor(max_workers=max(1, len(targets)))
     try:
-        return tuple(end for ends in pool.map(_ends, doomed) for end in ends)
+        return tuple(end for ends in pool.map(_ends, targets) for end in ends)
     finally:
         pool.shutdown(wait=False, cancel_futures=True)
 
 
-def _ends(doomed: Doomed) -> list[PodEnd]:
-    namespace, selector, version = doomed.namespace, doomed.selector, doomed.version
-    left = {pod["metadata"]["uid"]: pod for pod in doomed.pods}
-    longest = max(map(_grace, doomed.pods), default=0.0)
-    deadline = doomed.found + longest + GONE_AFTER_GRACE.total_seconds()
-    found: list[PodEnd] = []
-    with connected(doomed.handle, OutageError) as api:
-        while left:
+def _ends(targets: Doomed) -> list[PodEnd]:
+    namespace, selector, version = targets.namespace, targets.selector, targets.version
+    pending = {pod["metadata"]["uid"]: pod for pod in targets.pods}
+    longest = max(map(_grace, targets.pods), default=0.0)
+    deadline = targets.found + longest + GONE_AFTER_GRACE.total_seconds()
+    terminations: list[PodEnd] = []
+    with connected(targets.handle, OutageError) as api:
+        while pending:
             remaining = timedelta(seconds=deadline - time.monotonic())
             if remaining <= timedelta():
                 raise OutageError(
-                    "pods that were told to end are still there",
+                    "pods are stuck terminating",
                     where=f"{api.region}: {namespace}",
-                    expected=f"to be gone {GONE_AFTER_GRACE.total_seconds():g} s after their grace period of "
-                    f"{longest:g} s",
-                    observed=", ".join(str(pod["metadata"]["name"]) for pod in left.values()),
-                    cause="their node does not answer",
+                    expected=f"removal within {GONE_AFTER_GRACE.total_seconds():g} s after {longest:g} s of grace",
+                    observed=", ".join(str(pod["metadata"]["name"]) for pod in pending.values()),
+                    cause="their node is unreachable",
                 )
             with suppress_status(HTTPStatus.GONE):
                 for kind, pod in api.watch(pods_of(namespace), since=version, within=remaining, labelSelector=selector):
-                    if (uid := pod["metadata"]["uid"]) in left:
-                        left[uid] = pod
+                    if (uid := pod["metadata"]["uid"]) in pending:
+                        pending[uid] = pod
                         if kind == "DELETED":
-                            found.append(_end(api.region, left.pop(uid), time.monotonic() - doomed.found))
-                    if not left:
-                        return found
-            there, version = listed(api, namespace, selector)  # the watch expired and may have missed deletions
-            for uid in left.keys() - {pod["metadata"]["uid"] for pod in there}:
-                found.append(_end(api.region, left.pop(uid), None))
-    return found
+                            terminations.append(_end(api.region, pending.pop(uid), time.monotonic() - targets.found))
+                    if not pending:
+                        return terminations
+            existing, version = listed(api, namespace, selector)  # the watch expired and may have missed deletions
+            for uid in pending.keys() - {pod["metadata"]["uid"] for pod in existing}:
+                terminations.append(_end(api.region, pending.pop(uid), None))
+    return terminations
 
 
 def _end(region: str, pod: KubeObject, seconds: float | None) -> PodEnd:
-    """How the pod's database container ended, which is its first, as its status told last."""
+    """Read the last status of the database container, which is the pod's first."""
     name = pod["spec"]["containers"][0]["name"]
     states = {each["name"]: each for each in pod.get("status", {}).get("containerStatuses") or ()}
     terminated = states.get(name, {}).get("state", {}).get("terminated") or {}

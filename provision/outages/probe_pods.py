@@ -14,11 +14,7 @@ from provision.outages.replicas import pods_of
 
 @dataclass(frozen=True)
 class ProbePods:
-    """The remedy for the probe pods in one cluster, whatever their namespace.
-
-    Attributes:
-        run: the value of their run label.
-    """
+    """The remedy for the probe pods with this `run` label, in all namespaces of one cluster."""
 
     kind: ClassVar[str] = "probe-pods"
 
@@ -28,10 +24,12 @@ class ProbePods:
     run: str
 
     def apply(self) -> str:
-        """Delete them. Raises OutageError."""
+        """Delete the pods. Raises OutageError."""
         with connected(ClusterHandle(self.region, self.kubeconfig, self.context), OutageError) as api:
-            found = (pod["metadata"] for pod in api.items("/api/v1/pods", labelSelector=f"{OWNED}=true,{ROLE}"))
-            pods = [pod for pod in found if self._covers(pod["labels"].get(RUN, "")) and "deletionTimestamp" not in pod]
+            candidates = (pod["metadata"] for pod in api.items("/api/v1/pods", labelSelector=f"{OWNED}=true,{ROLE}"))
+            pods = [
+                pod for pod in candidates if self._covers(pod["labels"].get(RUN, "")) and "deletionTimestamp" not in pod
+            ]
             for pod in pods:
                 api.delete(f"{pods_of(pod['namespace'])}/{pod['name']}")
         return f"{self.region}: {len(pods)} probe pods deleted"

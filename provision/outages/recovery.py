@@ -1,6 +1,6 @@
-"""Remedies: how an outage is undone, as data, so that a later process can do it.
+"""Serialize remedies, the rollback actions of an outage, so that another process can apply them.
 
-Each kind is a frozen dataclass whose fields are JSON data: paths, names and commands, never a secret.
+Each is a frozen dataclass with JSON-compatible fields, which must not contain secrets.
 """
 
 from __future__ import annotations
@@ -24,38 +24,25 @@ KINDS = {
 
 
 class Remedy(Protocol):
-    """Undoes one part of an outage.
-
-    Attributes:
-        region: the region that it gives back, with others of the same; "" for none.
-    """
+    """Rolls back one part of an outage."""
 
     kind: ClassVar[str]
 
     @property
     def region(self) -> str:
-        """See above."""
+        """The region that it restores; "" if it is not specific to one."""
 
     def apply(self) -> str:
-        """Undo it and see that it is undone; done already is fine. Returns what was done, in words.
-
-        Raises:
-            OutageError: it could not be undone.
-        """
+        """Roll back idempotently, verify the result, and describe it in one line. Raises `OutageError`."""
 
 
 def to_json(remedy: Remedy) -> dict[str, Any]:
-    """The remedy as JSON data."""
+    """Serialize a remedy."""
     return {"kind": remedy.kind, **asdict(cast(Any, remedy))}
 
 
 def from_json(data: dict[str, Any]) -> Remedy:
-    """Reads what `to_json` made.
-
-    Raises:
-        KeyError: there is no such kind.
-        TypeError: it has other fields.
-    """
+    """Deserialize a remedy. Raises `KeyError` for an unknown kind and `TypeError` for mismatched fields."""
     fields = dict(data)
     module, _, name = KINDS[fields.pop("kind")].partition(":")
     return cast(Remedy, getattr(import_module(module), name)(**fields))

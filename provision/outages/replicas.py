@@ -1,4 +1,4 @@
-"""Workloads scaled to zero through the Kubernetes API, and back to the replicas they had."""
+"""Scale Deployments and StatefulSets to zero and restore their replica counts."""
 
 from __future__ import annotations
 
@@ -19,7 +19,6 @@ from provision.outages import OutageError, jobs
 from provision.outages.journaled import journaled
 
 DEPLOYMENTS, STATEFUL_SETS = "deployments", "statefulsets"
-"""Kinds of workload, as the API's paths have them."""
 
 GONE_WITHIN = timedelta(seconds=60)
 BACK_WITHIN = timedelta(seconds=120)
@@ -29,11 +28,11 @@ LOOK_AGAIN = wait_incrementing(start=0.1, increment=0.05, max=0.5)
 
 @dataclass(frozen=True)
 class Replicas:
-    """A workload that was scaled to zero gets back the replicas it had.
+    """The remedy for a workload that is scaled to zero.
 
     Attributes:
-        resource: which kind of workload.
-        timer: the Job, in `timer_namespace`, that does the same if the runner is lost; "" for none.
+        resource: `DEPLOYMENTS` or `STATEFUL_SETS`.
+        timer: the Job, in `timer_namespace`, that restores the replicas if the runner is lost; "" for none.
     """
 
     kind: ClassVar[str] = "replicas"
@@ -50,124 +49,127 @@ class Replicas:
 
     @property
     def path(self) -> str:
-        """Where the API has it."""
+        """The workload's API path."""
         return workload_path(self.namespace, self.resource, self.name)
 
     def __str__(self) -> str:
-        """The workload in words."""
+        """Name the workload and its namespace."""
         return f"{self.resource}/{self.name} in namespace {self.namespace}"
 
     def apply(self) -> str:
-        """Scale it back, unless somebody has scaled it up meanwhile. Raises OutageError."""
-        what = f"{self.region}: {self}"
+        """Restore the replicas if the workload is still at zero, and delete the timer. Raises OutageError."""
+        subject = f"{self.region}: {self}"
         with connected(ClusterHandle(self.region, self.kubeconfig, self.context), OutageError) as api:
-            found = replicas_of(api, self.path)
-            if not found:
+            actual = replicas_of(api, self.path)
+            if not actual:
                 scale(api, self.path, self.replicas)
             if self.timer:
                 jobs.delete_job(api, self.timer_namespace, self.timer)
-        return f"{what} has {found} replicas" if found else f"{what} scaled back to {self.replicas}"
+        return f"{subject} has {actual} replicas" if actual else f"{subject} scaled back to {self.replicas}"
 
 
-def with_timer(fleet: Fleet, had: Replicas) -> Replicas:
+def with_timer(fleet: Fleet, workload: Replicas) -> Replicas:
     """Name a timer if the fleet uses them, so that the journal knows the Job before it exists."""
     if not fleet.outage_timer:
-        return had
-    return replace(had, timer=jobs.unique_name("timer"), timer_namespace=fleet.probe_namespace)
+        return workload
+    return replace(workload, timer=jobs.unique_name("timer"), timer_namespace=fleet.probe_namespace)
 
 
-def start_timer(fleet: Fleet, had: Replicas, delay: timedelta) -> None:
+def start_timer(fleet: Fleet, workload: Replicas, delay: timedelta) -> None:
     """Start the Job that scales the workload back after `delay`; return once it has proved by a dry run that it can.
 
     Raises:
         OutageError: it did not start. The workload must not be scaled down then.
     """
-    if not had.timer:
+    if not workload.timer:
         return
-    program = (fleet.probe_image, "scale_timer", f"{had.path}/scale")
+    program = (fleet.probe_image, "scale_timer", f"{workload.path}/scale")
     template = jobs.pod_template(
         fleet,
-        had.timer,
+        workload.timer,
         serviceAccountName=TIMER_ACCOUNT,
         restartPolicy="OnFailure",
         terminationGracePeriodSeconds=1,
         initContainers=[python_container("check", *program)],
-        containers=[python_container("timer", *program, str(had.replicas), str(delay.total_seconds()))],
+        containers=[python_container("timer", *program, str(workload.replicas), str(delay.total_seconds()))],
     )
     remedy = "apply the output of `meshproof rbac FILE --disruption`, or set outages.timer: false"
-    with connected(fleet.cluster(had.region), OutageError) as api:
+    with connected(fleet.cluster(workload.region), OutageError) as api:
         try:
-            api.get(f"/api/v1/namespaces/{had.timer_namespace}/serviceaccounts/{TIMER_ACCOUNT}")
+            api.get(f"/api/v1/namespaces/{workload.timer_namespace}/serviceaccounts/{TIMER_ACCOUNT}")
         except ApiError as error:
-            what = f"the timer needs ServiceAccount {had.timer_namespace}/{TIMER_ACCOUNT}, so the outage was not made"
+            what = f"the timer needs ServiceAccount {workload.timer_namespace}/{TIMER_ACCOUNT}; nothing was scaled"
             raise OutageError(
-                what, where=had.region, observed=f"{error.status or 'no response'}: {error.reason}", remedy=remedy
+                what, where=workload.region, observed=f"{error.status or 'no response'}: {error.reason}", remedy=remedy
             ) from None
-        jobs.create_job(api, had.timer_namespace, had.timer, template=template)
-        jobs.wait_for_pods(api, had.timer_namespace, had.timer, 1, remedy=remedy)
+        jobs.create_job(api, workload.timer_namespace, workload.timer, template=template)
+        jobs.wait_for_pods(api, workload.timer_namespace, workload.timer, 1, remedy=remedy)
 
 
 def present_replicas(handle: ClusterHandle, namespace: str, resource: str, name: str) -> Replicas:
-    """What gives a workload back the replicas that it has now.
+    """Return the remedy that restores a workload's current replica count.
 
     Raises:
-        OutageError: it has none that could be taken away, or the API refused.
+        OutageError: the count is zero, or an API request failed.
     """
     with connected(handle, OutageError) as api:
         replicas = replicas_of(api, workload_path(namespace, resource, name))
-    had = Replicas(handle.region, handle.kubeconfig, handle.context, namespace, resource, name, replicas)
+    workload = Replicas(handle.region, handle.kubeconfig, handle.context, namespace, resource, name, replicas)
     if not replicas:
         raise OutageError(
-            "a workload that is to be taken away has no replicas as it is",
-            where=f"{handle.region}: {had}",
-            expected="some that can be taken away",
-            cause="an earlier outage was not healed, or somebody scaled it",
+            "the workload already has no replicas",
+            where=f"{handle.region}: {workload}",
+            expected="at least 1 replica",
+            cause="an earlier outage was not healed, or it was scaled down manually",
             remedy=f"kubectl --context {handle.context} -n {namespace} scale {resource} {name} --replicas=N",
         )
-    return had
+    return workload
 
 
 @contextmanager
 def deployment_away(fleet: Fleet, region: str, namespace: str, name: str) -> Iterator[None]:
-    """While this lasts, a Deployment has no pod; afterwards as many are ready as before.
+    """Scale a Deployment to zero for the duration of the block, then wait until all replicas are Ready again.
 
     Raises:
-        OutageError: it could not be scaled, or its pods did not go or come back in time.
+        OutageError: scaling failed or timed out.
     """
     handle = fleet.cluster(region)
-    with journaled(fleet) as write_down:
-        had = with_timer(fleet, present_replicas(handle, namespace, DEPLOYMENTS, name))
-        write_down(f"{name} of {region} scaled to zero", [had])
-        start_timer(fleet, had, timedelta(minutes=3) + 4 * fleet.plan.budgets.convergence)
+    with journaled(fleet) as record:
+        workload = with_timer(fleet, present_replicas(handle, namespace, DEPLOYMENTS, name))
+        record(f"{name} of {region} scaled to zero", [workload])
+        start_timer(fleet, workload, timedelta(minutes=3) + 4 * fleet.plan.budgets.convergence)
         try:
             with connected(handle, OutageError) as api:
-                scale(api, had.path, 0)
-            _wait(handle, had, "gone", lambda pods: not pods, GONE_WITHIN)
+                scale(api, workload.path, 0)
+            _wait(handle, workload, "deleted", lambda pods: not pods, GONE_WITHIN)
             yield
         finally:
-            had.apply()  # not left to the journal: whoever goes on needs pods that are ready
-            _wait(handle, had, "back", lambda pods: sum(map(_serves, pods)) >= had.replicas, BACK_WITHIN)
+            workload.apply()  # before the journal heals, in order to wait for Ready pods
+            _wait(handle, workload, "Ready", lambda pods: sum(map(_serves, pods)) >= workload.replicas, BACK_WITHIN)
 
 
 def _wait(
-    handle: ClusterHandle, had: Replicas, what: str, done: Callable[[list[KubeObject]], bool], within: timedelta
+    handle: ClusterHandle,
+    workload: Replicas,
+    state: str,
+    condition: Callable[[list[KubeObject]], bool],
+    within: timedelta,
 ) -> None:
-    """Wait until that can be said of a workload's pods. Raises OutageError."""
     attempts = Retrying(
         wait=LOOK_AGAIN,
         stop=stop_after_delay(within.total_seconds()),
-        retry=retry_if_result(lambda pods: not done(pods)),
+        retry=retry_if_result(lambda pods: not condition(pods)),
     )
     try:
         with connected(handle, OutageError) as api:
-            selector = selector_of(api, had.path)
-            attempts(lambda: listed(api, had.namespace, selector)[0])
+            selector = selector_of(api, workload.path)
+            attempts(lambda: listed(api, workload.namespace, selector)[0])
     except RetryError as error:
         pods = error.last_attempt.result()
         raise OutageError(
-            f"the pods of a workload are not {what} in time",
-            where=f"{had.region}: {had}",
-            expected=f"{what} within {within.total_seconds():g} s",
+            f"the workload's pods were not {state} in time",
+            where=f"{workload.region}: {workload}",
+            expected=f"{state} within {within.total_seconds():g} s",
             observed=f"{len(pods)} pods, {sum(map(_serves, pods))} of them ready",
         ) from None
 
@@ -178,12 +180,12 @@ def _serves(pod: KubeObject) -> bool:
 
 
 def replicas_of(api: Cluster, path: str) -> int:
-    """How many pods the workload at that path is to have. Raises ApiError."""
+    """Return the desired replica count of the workload at an API path. Raises ApiError."""
     return int(api.get(f"{path}/scale")["spec"].get("replicas", 0))
 
 
 def scale(api: Cluster, path: str, replicas: int) -> None:
-    """Let the workload at that path have so many, and see that the API says so.
+    """Set the replica count of the workload at an API path, and read it back.
 
     Raises:
         ApiError: a request failed.
@@ -192,33 +194,33 @@ def scale(api: Cluster, path: str, replicas: int) -> None:
     current = api.get(f"{path}/scale")
     current["metadata"].pop("resourceVersion", None)  # unconditional: status updates would cause conflicts
     api.update(f"{path}/scale", {**current, "spec": {"replicas": replicas}})
-    found = replicas_of(api, path)
-    if found != replicas:
+    actual = replicas_of(api, path)
+    if actual != replicas:
         raise OutageError(
-            "somebody else scales this workload",
+            "another controller scales this workload",
             where=f"{api.region}: {path}",
-            expected=f"{replicas} replicas, as was written a moment ago",
-            observed=f"{found}",
+            expected=f"{replicas} replicas",
+            observed=f"{actual}",
             cause="an operator or autoscaler that owns it",
         )
 
 
 def selector_of(api: Cluster, path: str) -> str:
-    """The labels of the pods of the workload at that path, as a selector. Raises ApiError."""
+    """Return the pod label selector of the workload at an API path. Raises ApiError."""
     return str(api.get(f"{path}/scale")["status"]["selector"])
 
 
 def listed(api: Cluster, namespace: str, selector: str) -> tuple[list[KubeObject], str]:
-    """The pods with those labels, and the version that changes can be watched from. Raises ApiError."""
-    found = api.get(pods_of(namespace), labelSelector=selector)
-    return found["items"], str(found["metadata"]["resourceVersion"])
+    """Return the matching pods and the list's resourceVersion. Raises ApiError."""
+    pod_list = api.get(pods_of(namespace), labelSelector=selector)
+    return pod_list["items"], str(pod_list["metadata"]["resourceVersion"])
 
 
 def pods_of(namespace: str) -> str:
-    """The path of a namespace's pods."""
+    """Return the path of a namespace's pods."""
     return f"/api/v1/namespaces/{namespace}/pods"
 
 
 def workload_path(namespace: str, resource: str, name: str) -> str:
-    """Where the API has a workload of that kind."""
+    """Return the API path of a workload."""
     return f"/apis/apps/v1/namespaces/{namespace}/{resource}/{name}"

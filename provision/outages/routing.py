@@ -1,4 +1,4 @@
-"""The pods by which a region has its part in the mesh's control plane: BGP daemons that reflect routes, or a store."""
+"""Select the mesh control plane pods that a routing outage restarts."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ SELECTORS = {Cni.CALICO_BGP: "k8s-app=calico-node", Cni.CILIUM_CLUSTERMESH: "k8s
 
 
 def routing_pods(fleet: Fleet, region: str) -> Doomed:
-    """Calico's agents on the region's route reflectors, or Cilium's clustermesh-apiserver. Raises OutageError."""
+    """Return calico-node on the region's route reflectors, or its clustermesh-apiserver pods. Raises OutageError."""
     handle, cni = fleet.cluster(region), fleet.plan.cni
     with connected(handle, OutageError) as api:
         namespaces = {
@@ -21,7 +21,7 @@ def routing_pods(fleet: Fleet, region: str) -> Doomed:
         }
         reflectors = _reflectors(api, fleet.plan.region(region)) if cni is Cni.CALICO_BGP else frozenset()
     if not namespaces:
-        raise OutageError("the region has no part in the mesh's control plane", where=region, expected=SELECTORS[cni])
+        raise OutageError("the region has no mesh control plane pods", where=region, expected=SELECTORS[cni])
     return find(
         handle,
         min(namespaces),
@@ -31,7 +31,6 @@ def routing_pods(fleet: Fleet, region: str) -> Doomed:
 
 
 def _reflectors(api: Cluster, region: RegionPlan) -> frozenset[str]:
-    """The names of the nodes that are planned to reflect routes."""
     if region.route_reflector_nodes or not region.route_reflector_selector:
         return frozenset(region.route_reflector_nodes)
     nodes = api.items("/api/v1/nodes", labelSelector=region.route_reflector_selector)

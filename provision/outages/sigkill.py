@@ -1,8 +1,7 @@
-"""Processes of pods killed where they run, in all of them at once, so that none can hand anything over.
+"""Crash database pods simultaneously by sending SIGKILL from inside their containers.
 
-To delete a pod does not do that. Its containers are told to end first. Since Kubernetes 1.22 even those of a pod that
-is deleted by force (grace period 0) keep all the time that its spec gives them, while the API no longer knows the pod
-(kubernetes#120449). CockroachDB gives its leases away in that time, and nobody notices that it is gone.
+Deleting a pod sends SIGTERM first. Since Kubernetes 1.22, even a force-deleted pod keeps the grace period of its spec
+(kubernetes#120449). CockroachDB would transfer its leases in that time, and failover would go untested.
 """
 
 from __future__ import annotations
@@ -20,23 +19,26 @@ from provision.outages import OutageError
 from provision.outages.pods import Doomed
 
 WITHIN = timedelta(seconds=10)
-"""How long it may take until a shell is there, and until it has done its work."""
+"""Applies separately to starting a shell and to running the script."""
 
 READY = "ready"
 
 SCRIPT = f"echo {READY}; read -r go; kill -s KILL -- -1; kill -s ABRT 1"
-"""Kills all processes of the container but this shell and process 1. In there, that one is safe from SIGKILL and gets
-only signals that it handles. Go handles SIGABRT by ending on the spot, and whatever is left ends with process 1."""
+"""Kills every process in the container.
+
+Within its PID namespace, PID 1 receives only signals that it handles, so not SIGKILL. The Go runtime handles SIGABRT by
+exiting immediately.
+"""
 
 
-def kill_all(doomed: Iterable[Doomed]) -> None:
-    """Kill what runs in the first container of each pod, in all of them within moments; kubelets will start it anew.
+def kill_all(targets: Iterable[Doomed]) -> None:
+    """Kill the first container of every pod at once. The kubelets restart them.
 
     Raises:
-        OutageError: one of them has no shell that could do it; then nothing is killed.
+        OutageError: a pod has no shell or uses hostPID; nothing is killed.
     """
     with ExitStack() as stack:
-        shells = [stack.enter_context(_shell(each.handle, pod)) for each in doomed for pod in each.pods]
+        shells = [stack.enter_context(_shell(each.handle, pod)) for each in targets for pod in each.pods]
         for shell in shells:
             shell.write(b"go\n", deadline_in(WITHIN))
         for shell in shells:
@@ -46,27 +48,27 @@ def kill_all(doomed: Iterable[Doomed]) -> None:
 
 @contextmanager
 def _shell(handle: ClusterHandle, pod: KubeObject) -> Iterator[ExecStream]:
-    """A shell in the pod that kills as soon as it is told anything. Raises OutageError."""
+    """Start `SCRIPT`, which blocks until it reads a line. Raises OutageError."""
     name, namespace = pod["metadata"]["name"], pod["metadata"]["namespace"]
     where = f"{handle.region}: pod {name} in namespace {namespace}"
     if pod["spec"].get("hostPID"):
         raise OutageError(
-            "the processes of a database pod cannot be killed by themselves",
+            "killing the database pod's processes would also kill those of its node",
             where=where,
-            expected="processes of its own",
-            observed="it shares those of its node (hostPID)",
+            expected="a separate PID namespace",
+            observed="hostPID: true",
         )
     container = pod["spec"]["containers"][0]["name"]
     with (
         connected(handle, OutageError) as api,
         closing(api.start(namespace, name, ["sh", "-c", SCRIPT], within=WITHIN, container=container)) as shell,
     ):
-        said = shell.first_line(deadline_in(WITHIN))
-        if said != READY:
+        output = shell.first_line(deadline_in(WITHIN))
+        if output != READY:
             raise OutageError(
                 "the processes of a database pod cannot be killed",
                 where=where,
                 expected=f"a shell (sh) in container {container}, within {WITHIN.total_seconds():g} s",
-                observed=said or "no answer",
+                observed=output or "no output",
             )
         yield shell

@@ -1,1 +1,1 @@
-"""One module per kind of environment. `provision.provider` finds them by name."""
+"""The environment providers (attach, lab, provisioned), which `provision.provider` loads by name."""

@@ -1,4 +1,4 @@
-"""Attach: clusters that are there, reached by the user's kubeconfig. Nothing is created here and nothing removed."""
+"""The attach provider: use existing clusters through the user's kubeconfig."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ CNI_CAPABILITIES = {
 
 @dataclass(frozen=True)
 class AttachProvider:
-    """Uses clusters that somebody else brought up. Probe pods are the only thing made in them, and not by this."""
+    """Implements `provision.provider.Provider` without creating or deleting resources."""
 
     name: str = "attach"
 
@@ -63,10 +63,10 @@ class AttachProvider:
         progress: Progress,
         needs: frozenset[Capability] = frozenset(),
     ) -> Fleet:
-        """See that every API server answers, that each is another cluster, and that its CNI is the planned one.
+        """Verify that the clusters are reachable and distinct and run the planned CNI.
 
         Raises:
-            ProvisionError: a cluster cannot be used; all of them are told, not only the first.
+            ProvisionError: lists every unusable cluster.
         """
         handles = tuple(
             ClusterHandle(region.name, str(environment.kubeconfig_of(region)), environment.context_of(region))
@@ -74,7 +74,7 @@ class AttachProvider:
         )
         if environment.outages.cloud:
             heal_before_attaching(journal_of(Fleet(environment.plan(), self.name, handles, frozenset())), handles)
-        progress.stage(f"asking {len(handles)} API servers")
+        progress.stage(f"connecting to {len(handles)} API servers")
         refuse_one_cluster_twice(handles, identify(handles, environment.cni.kind))
         refuse_undeclared_federation(environment, handles)
         return Fleet(
@@ -99,30 +99,30 @@ class AttachProvider:
     def lasting(
         self, environment: Environment, *, progress: Progress, needs: frozenset[Capability] = frozenset()
     ) -> Environment:
-        """As it is: what somebody else brought up stays up."""
+        """Return the environment unchanged."""
         return environment
 
     def wait_ready(self, fleet: Fleet, within: timedelta) -> None:
-        """Return at once: whether somebody else's environment is well is what the checks are there to say."""
+        """Do nothing: the checks report the health of attached clusters."""
 
     def down(self, fleet: Fleet) -> None:
-        """Leave everything as it is: what was made in the clusters is removed by whoever made it."""
+        """Do nothing: the probe runtime removes its own objects."""
 
     def outages(self, fleet: Fleet) -> Outages:
-        """Through the cloud's API and the Kubernetes API. Where both can isolate, the one with a timer does."""
+        """Combine cloud and Kubernetes outages. For isolation, Kubernetes takes precedence because it has a timer."""
         from provision.outages.journaled import JournaledOutages
         from provision.outages.kubernetes import KubernetesOutages
 
         return JournaledOutages(fleet, cloud_courses(fleet) | KubernetesOutages(fleet).courses)
 
     def networks(self, fleet: Fleet) -> Networks:
-        """What the cloud says, or the file that the environment names; a gap for every region where there is neither.
+        """Read the VPC facts from the cloud API or the `cloud_facts` file; failing that, return a gap per region.
 
         Raises:
-            ProvisionError: the file cannot be used any more.
+            ProvisionError: the file has become invalid.
         """
         names = [handle.region for handle in fleet.clusters]
-        why = "the environment file names no cloud_facts"
+        reason = "underlay.cloud_facts is not set"
         if fleet.cloud_facts in ANSWERING:
             try:
                 return ask_cloud(
@@ -132,17 +132,17 @@ class AttachProvider:
                     provisioned=fleet.plan.name if fleet.provider in ANSWERING else "",
                 )
             except ProvisionError as error:
-                why = str(error)
+                reason = str(error)
         elif fleet.cloud_facts:
             from provision.environment.cloud_facts import read_cloud_file
 
             return read_cloud_file(Path(fleet.cloud_facts), names)
-        return Networks(networks=(), gaps=tuple(Gap(name, "network and subnets", why) for name in names))
+        return Networks(networks=(), gaps=tuple(Gap(name, "VPC and subnets", reason) for name in names))
 
 
 def capabilities(environment: Environment) -> frozenset[Capability]:
-    """What the environment file lets checks do. Leave to disrupt is never in the file: a person gives it each time."""
-    given = {
+    """Return the capabilities that the file enables. Disruption can be enabled only on the command line."""
+    enabled = {
         Capability.FEDERATION: environment.cni.federation or environment.cni.kind is Cni.CILIUM_CLUSTERMESH,
         Capability.NODE_PROBES: environment.probes.host_network,
         Capability.PACKET_CAPTURE: environment.probes.capture and has_extra("capture"),
@@ -156,12 +156,12 @@ def capabilities(environment: Environment) -> frozenset[Capability]:
         Capability.DATABASE: environment.database and environment.database.access,
     }
     return frozenset(
-        {CNI_CAPABILITIES[environment.cni.kind], *(capability for capability, section in given.items() if section)}
+        {CNI_CAPABILITIES[environment.cni.kind], *(capability for capability, section in enabled.items() if section)}
     )
 
 
 def cloud_account(environment: Environment) -> CloudAccount | None:
-    """The section `outages.cloud`, as a fleet holds it."""
+    """Convert `outages.cloud`, if set."""
     if (section := environment.outages.cloud) is None:
         return None
     cloud, account = ("aws", section.account) if section.account else ("azure", str(section.subscription))
@@ -169,35 +169,35 @@ def cloud_account(environment: Environment) -> CloudAccount | None:
 
 
 def cloud_courses(fleet: Fleet) -> dict[OutageMode, Prepare]:
-    """The outages that the environment allows through its cloud's API."""
+    """Return the planners of the outage modes allowed through the cloud API."""
     if (account := fleet.cloud_account) is None:
         return {}
     if account.cloud == "aws":
         from provision.outages.aws import AwsOutages
 
-        courses = AwsOutages(fleet.plan, account.id).courses
+        planners = AwsOutages(fleet.plan, account.id).courses
     else:
         from provision.outages.azure import AzureOutages
 
-        courses = AzureOutages(fleet.plan, account.id).courses
-    return {mode: courses[mode] for mode in account.outage_modes}
+        planners = AzureOutages(fleet.plan, account.id).courses
+    return {mode: planners[mode] for mode in account.outage_modes}
 
 
 def in_words(versions: Mapping[str, str]) -> str:
-    """One version for all regions, or each with those that have it."""
+    """Format {region: version}, naming the regions only if their versions differ."""
     regions: defaultdict[str, list[str]] = defaultdict(list)
     for region, version in versions.items():
         regions[version].append(region)
     if len(regions) == 1:
         return next(iter(regions))
-    return "; ".join(f"{version} in {listed(where)}" for version, where in regions.items())
+    return "; ".join(f"{version} in {listed(names)}" for version, names in regions.items())
 
 
 def refuse_undeclared_federation(environment: Environment, handles: Iterable[ClusterHandle]) -> None:
     """Make the file state a federation that exists; otherwise its requirements would silently not apply.
 
     Raises:
-        ProvisionError: a cluster has RemoteClusterConfigurations and `cni.federation` is unset, or it does not answer.
+        ProvisionError: a cluster has RemoteClusterConfigurations and `cni.federation` is unset, or it is unreachable.
     """
     if environment.cni.kind is Cni.CALICO_BGP and environment.cni.federation is None and follow_each_other(handles):
         raise ProvisionError(
@@ -210,7 +210,7 @@ def refuse_undeclared_federation(environment: Environment, handles: Iterable[Clu
 
 
 def database_access(environment: Environment) -> DatabaseAccess | None:
-    """How the file says that one logs in to the database; None where it does not."""
+    """Convert `database.access`, if set."""
     access = environment.database and environment.database.access
     if not access:
         return None
@@ -225,23 +225,19 @@ def database_access(environment: Environment) -> DatabaseAccess | None:
 
 
 def text(path: Path | str | None) -> str | None:
-    """A path as a fleet has it."""
+    """Convert a path to a string, passing None through."""
     return None if path is None else str(path)
 
 
 def outside(environment: Environment) -> Iterator[Outpost]:
-    """Where this runs is where operators are; the file may name a place that has no rights."""
+    """Yield the runner as the administrator's vantage point, and the unauthorized `outside` host if set."""
     yield Outpost(Stand.OPERATOR, "this machine", ())
     if environment.outside:
         yield Outpost(Stand.INTERNET, "outside", environment.outside.command, address=environment.outside.address)
 
 
 def nodes(environment: Environment, handles: Iterable[ClusterHandle]) -> Iterator[Outpost]:
-    """Every node of every cluster, by ssh, where the file says how.
-
-    Raises:
-        ProvisionError: a cluster does not tell its nodes.
-    """
+    """Yield a vantage point per node if `ssh` is set. Raises `ProvisionError` if nodes cannot be listed."""
     if environment.ssh is None:
         return
     for handle in handles:

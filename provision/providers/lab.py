@@ -1,4 +1,4 @@
-"""The lab as a provider: a lab of one's own for one run, or one that runs already and has a name."""
+"""The lab provider: start a simulated environment on this machine for one run, or use a running named lab."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class LabProvider:
-    """Brings a lab up for a run, or uses a named one that `meshproof lab up` left running."""
+    """Implements `provision.provider.Provider` for temporary labs and those of `meshproof lab up`."""
 
     name: str = "lab"
 
@@ -54,11 +54,11 @@ class LabProvider:
         progress: Progress,
         needs: frozenset[Capability] = frozenset(),
     ) -> Fleet:
-        """Start a lab in that folder, or find the named one; return when its API servers answer.
+        """Start a lab in `folder`, or find the named one, and wait for its API servers.
 
         Raises:
             LabUnavailableError: this machine cannot run labs.
-            ProvisionError: the lab does not come up, or there is no lab of that name, or it has another shape.
+            ProvisionError: the lab failed to start, or the named lab is missing or has other regions.
         """
         settings = _settings(environment)
         lab = (
@@ -101,10 +101,10 @@ class LabProvider:
     def lasting(
         self, environment: Environment, *, progress: Progress, needs: frozenset[Capability] = frozenset()
     ) -> Environment:
-        """The named lab that it is, or a new one that has the environment's name; see `meshproof lab list`.
+        """Start a lab named after the environment, unless the environment already refers to a named lab.
 
         Raises:
-            ProvisionError: a lab of that name is there already, or the lab does not come up.
+            ProvisionError: the name is in use, or the lab failed to start.
         """
         settings = _settings(environment)
         if settings.name:
@@ -119,22 +119,17 @@ class LabProvider:
         return load_environment(lab.folder.environment)
 
     def wait_ready(self, fleet: Fleet, within: timedelta) -> None:
-        """Return when sessions, routes, pods and DNS have once been as planned.
+        """Wait until BGP sessions, routes, pods and DNS have converged once.
 
-        A lab that does not get there ends by itself and says what was missing: it is given its own time for that, and
-        not `within`.
+        The lab's own start-up deadline applies instead of `timeout`, so that it can report what was missing.
 
         Raises:
-            ProvisionError: they were not in time, or the lab has ended.
+            ProvisionError: the lab timed out or exited.
         """
         await_stage(_lab(fleet), Stage.READY, progress=NoProgress())
 
     def down(self, fleet: Fleet) -> None:
-        """End a lab that `up` launched in this process, and leave its logs; a named lab stays as it is.
-
-        Raises:
-            ProvisionError: a process of the lab does not end.
-        """
+        """Stop a temporary lab of this process and keep its logs. Raises `ProvisionError` if it does not exit."""
         lab = state.read_lab(LabFolder(Path(fleet.state_dir or "")))
         if lab is None or not ends_with_this_process(lab):
             return
@@ -148,25 +143,25 @@ class LabProvider:
                 leftover.unlink()
 
     def outages(self, fleet: Fleet) -> Outages:
-        """Those of every mode. Raises ProvisionError when the lab has been taken down."""
+        """Return the lab's outage injector. Raises `ProvisionError` if the lab is down."""
         from lab.outages import LabOutages
         from provision.outages.journaled import JournaledOutages
 
         return JournaledOutages(fleet, LabOutages(_lab(fleet), fleet).courses)
 
     def networks(self, fleet: Fleet) -> Networks:
-        """What the VPC routers' links, routes and rules say now: they play the cloud's description of its networks."""
+        """Derive the VPC facts from the current links, routes and rules of the lab's VPC routers."""
         entry = Entry(_lab(fleet))
         states, gaps = [], []
         with ThreadPoolExecutor() as pool:
-            asked = [(region.name, pool.submit(_router_state, entry, region.name)) for region in fleet.plan.regions]
-        for region, answer in asked:
+            futures = [(region.name, pool.submit(_router_state, entry, region.name)) for region in fleet.plan.regions]
+        for region, future in futures:
             try:
-                states.append(answer.result())
+                states.append(future.result())
             except (ProvisionError, OSError, ValueError, subprocess.SubprocessError) as error:
-                gaps.append(Gap(region, "the network, its routes and its rules", f"VPC router: {error}"))
-        found = cloud_facts.networks(entry.topology.cloud, states)
-        return replace(found, gaps=(*gaps, *found.gaps))
+                gaps.append(Gap(region, "VPC, routes and security groups", f"VPC router: {error}"))
+        facts = cloud_facts.networks(entry.topology.cloud, states)
+        return replace(facts, gaps=(*gaps, *facts.gaps))
 
     @staticmethod
     def _named(name: str, environment: Environment) -> state.Lab:
@@ -175,7 +170,7 @@ class LabProvider:
         actual = Entry(lab).topology.plan.regions
         if {region.name for region in planned} != {region.name for region in actual}:
             raise ProvisionError(
-                "the lab of that name has other regions",
+                "the named lab has other regions",
                 where=name,
                 expected=", ".join(region.name for region in planned),
                 observed=", ".join(region.name for region in actual),
@@ -202,23 +197,20 @@ class LabProvider:
         return lab
 
 
-_UNSIGNED = (("BGP passwords", "configured and not in force: this kernel cannot sign TCP segments"),)
+_UNSIGNED = (("BGP passwords", "configured but not enforced: this kernel lacks TCP MD5 signatures"),)
 
 
 def stand_ins(profile: Profile, api_server: str, coredns: str = "") -> tuple[tuple[str, str], ...]:
-    """The parts of a lab that play a real one, for the header of every report.
+    """Return (component, implementation) for each simulated component, for the report header.
 
-    Args:
-        profile: the lab's.
-        api_server: which one it is where it is Kubernetes' own, with its version; else empty.
-        coredns: its name and version where it runs itself; else empty.
+    `api_server` and `coredns` are the name and version of the real program, or empty if it is simulated.
     """
     own = "the lab's own"
     server = f"{api_server}, with {own}" if api_server else f"{own} API server,"
     return (
         ("cloud", "VPC routers in network namespaces"),
         ("kubernetes", f"{server} node agents and controllers"),
-        *((part, by_whom.format_map(_Versions())) for part, by_whom in profile.stand_ins),
+        *((part, implementation.format_map(_Versions())) for part, implementation in profile.stand_ins),
         *(_UNSIGNED if Capability.BGP in profile.capabilities and not kernel_signs_segments() else ()),
         ("dns", coredns or f"{version_in_words('pdns_recursor')} in place of CoreDNS"),
     )
@@ -241,7 +233,7 @@ def _kubeadm_stand_ins(lab: state.Lab, profile: Profile, topology: LabTopology) 
 
 
 def database_stand_in(topology: LabTopology) -> tuple[tuple[str, str], ...]:
-    """What plays CockroachDB in a lab whose database runs; nothing where it is CockroachDB itself."""
+    """Describe the stand-in for CockroachDB, if the lab runs one."""
     if not topology.database or topology.engine != POSTGRESQL:
         return ()
     parts = f"{standin.version_of_member()} and {version_in_words(etcd_program())}"
@@ -260,16 +252,7 @@ def _settings(environment: Environment) -> LabSettings:
 
 
 def _topology(environment: Environment, settings: LabSettings, *, database: bool) -> LabTopology:
-    """The lab that has the environment's plan.
-
-    Args:
-        environment: with a plan.
-        settings: how a lab is to be.
-        database: whether somebody needs the database; it runs then, and when the settings say so.
-
-    Raises:
-        ProvisionError: no lab has: a lab's figures follow from its size.
-    """
+    """Build the topology, or raise `ProvisionError` if it would differ from the plan."""
     if environment.profile not in TOPOLOGIES:
         raise ProvisionError(
             f"no lab profile {environment.profile!r}{did_you_mean(environment.profile, TOPOLOGIES)}",
@@ -291,7 +274,7 @@ def _topology(environment: Environment, settings: LabSettings, *, database: bool
         raise ProvisionError(str(error), where=environment.name) from None
     if topology.plan.regions != environment.plan().regions:
         raise ProvisionError(
-            "a lab cannot be given these figures: they follow from the number of regions and nodes",
+            "the regions do not match the lab's layout, which is derived from the region and node counts",
             where=environment.name,
             remedy="start from the environment.yaml that "
             f"`meshproof lab up lab:{environment.profile} --name NAME` writes",
@@ -310,12 +293,12 @@ def _lab(fleet: Fleet) -> state.Lab:
 
 def _router_state(entry: Entry, region: str) -> cloud_facts.RouterState:
     argv = entry.command(f"{region}/{ROUTER}", cloud_facts.COMMAND)
-    done = subprocess.run(argv, capture_output=True, text=True, check=True, env=host_environment(), timeout=10)
-    return cloud_facts.read_state(region, done.stdout)
+    result = subprocess.run(argv, capture_output=True, text=True, check=True, env=host_environment(), timeout=10)
+    return cloud_facts.read_state(region, result.stdout)
 
 
 class _Versions(dict[str, str]):
-    """A tool's version, by its name, looked up when it is asked for."""
+    """Looks up tool versions on demand for `str.format_map`."""
 
     def __missing__(self, tool: str) -> str:
         return version_in_words(etcd_program() if tool == "etcd" else tool)
@@ -330,18 +313,13 @@ def lab_environment(
     pods: int = 1,
     timers: Timers = Timers.FAST,
 ) -> Environment:
-    """The environment of a lab that is yet to be brought up.
+    """Return the environment of a lab that has not been started.
 
-    Args:
-        profile: "aws-calico" or "azure-cilium".
-        name: the environment's name.
-        regions: how many regions.
-        nodes: nodes in each region, control plane included; None for as many as the published environment has.
-        pods: sample workload pods on each node.
-        timers: BGP timers.
+    `nodes` is per region and includes the control plane; None selects the profile's default. `pods` is the number of
+    sample workload pods per node.
 
     Raises:
-        EnvironmentSpecError: a number is out of range.
+        EnvironmentSpecError: a count is out of range.
     """
     try:
         size: dict[str, Any] = {"nodes": nodes} if nodes is not None else {}

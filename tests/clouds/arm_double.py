@@ -151,9 +151,9 @@ class ArmDouble(CloudDouble):
         """A long-running operation that has finished by the first poll."""
         self.operations.append({"status": "Succeeded", **result})
         namespace = type_of(path).split("/")[0]
-        place = f"{SCOPE}/providers/{namespace}/locations/eastus/operations"
-        place = f"{path}/operationStatuses" if type_of(path) == DEPLOYMENT else place
-        url = f"{self.url}{place}/{len(self.operations) - 1}?api-version=2024-01-01"
+        base = f"{SCOPE}/providers/{namespace}/locations/eastus/operations"
+        base = f"{path}/operationStatuses" if type_of(path) == DEPLOYMENT else base
+        url = f"{self.url}{base}/{len(self.operations) - 1}?api-version=2024-01-01"
         headers = {"Azure-AsyncOperation": url, "Retry-After": "1"} | ({} if body else {"Location": url})
         return reply(body, 201 if body else 202, headers)
 

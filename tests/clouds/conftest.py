@@ -29,7 +29,7 @@ class Site:
 
     def __init__(self, double, folder, capsys):
         self.double, self.file, self._capsys = double, folder / "environment.yaml", capsys
-        self.use_whole_sample()
+        self.use_full_sample()
         for index in range(3):
             self.edit("regions", index, "node_count", to=1)
         self.name = self.pipeline.plan.name
@@ -38,7 +38,7 @@ class Site:
     def pipeline(self):
         return Pipeline(load_environment(self.file), NoProgress())
 
-    def use_whole_sample(self):
+    def use_full_sample(self):
         self.file.write_text((ROOT / "environments" / f"provision-{self.double.kind}.yaml").read_text())
 
     def edit(self, *path, to):
@@ -47,7 +47,7 @@ class Site:
         self.file.write_text(yaml.safe_dump(data))
 
     def provision(self, verb, *options, status=0):
-        """Standard output; standard error if the command is to fail. `up` stops before it would use SSH."""
+        """Run the CLI; return stdout, or stderr if `status` is non-zero. `up` stops before it would use SSH."""
         until = ["--until", "infrastructure"] if verb == "up" else []
         code = main([verb, self.name if verb == "heal" else str(self.file), *until, *options])
         out, err = self._capsys.readouterr()
@@ -58,7 +58,7 @@ class Site:
         assert self.double.inventory() == self.pipeline.infrastructure.planned()
 
     def killed(self, action, *, after):
-        """Run `action` in a process that gets SIGKILL after so many changes, before it learns of the last one.
+        """Run `action` in a process that gets SIGKILL after `after` changes, before the last response.
 
         Returns False if it finished before that.
         """
@@ -136,7 +136,7 @@ def warm_az(folder, environ):
 
 @pytest.fixture
 def no_quota_checks(monkeypatch):
-    """They change nothing and are half of all az calls; tests of other things leave them out."""
+    """Skip the read-only quota checks, which are half of all az calls."""
     monkeypatch.setattr("provision.infrastructure.azure.stage.AzureInfrastructure.preflight", lambda _: None)
 
 

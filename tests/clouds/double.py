@@ -1,4 +1,4 @@
-"""What the EC2 and ARM doubles share: a loopback server, injected faults, and a record of changes."""
+"""Base class of the EC2 and ARM doubles: a loopback server with fault injection and a change log."""
 
 import logging
 import re
@@ -33,7 +33,7 @@ class ApiError(Exception):
 
 @dataclass
 class Fault:
-    """Fail the requests whose description matches `pattern`, so many times."""
+    """Fail up to `times` requests whose description matches `pattern`."""
 
     pattern: str
     code: str

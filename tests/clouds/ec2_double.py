@@ -64,8 +64,8 @@ class Ec2Double(CloudDouble):
         return [each for each in self.regions[region].all_instances() if each.state != "terminated"]
 
     def inventory(self):
-        """What exists, tagged or not, read from moto's models. A VPC's default group and table are left out."""
-        found = Counter()
+        """Count all resources in moto's models, tagged or not, except each VPC's default group and route table."""
+        counts = Counter()
         for name, backend in self.regions.items():
             peerings = [p for p in backend.vpc_pcxs.values() if p.vpc.region == name and p.status["Code"] != "deleted"]
             kinds = {
@@ -81,8 +81,8 @@ class Ec2Double(CloudDouble):
                 "volume": backend.volumes,
                 "network-interface": backend.enis,
             }
-            found.update({kind: len(items) for kind, items in kinds.items()})
-        return found - self._defaults
+            counts.update({kind: len(items) for kind, items in kinds.items()})
+        return counts - self._defaults
 
     def stopped(self):
         return Counter(name for name in REGIONS for each in self.instances(name) if each.state != "running")

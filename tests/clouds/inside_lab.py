@@ -65,8 +65,8 @@ class LabEc2(Ec2Double):
             assert succeeds(LAB.region(region).router, f"nft 'table ip acl; flush table ip acl; {table}'")
 
 
-def succeeds(place, script):
-    return subprocess.run(command_at(place, ["sh", "-c", script])).returncode == 0
+def succeeds(location, script):
+    return subprocess.run(command_at(location, ["sh", "-c", script])).returncode == 0
 
 
 def python(*arguments):

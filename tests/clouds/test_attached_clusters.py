@@ -1,4 +1,4 @@
-"""Outages and add-ons on real kubeadm clusters that are attached like anybody's: through their API servers alone."""
+"""Outages and add-ons on real kubeadm clusters, attached through their API servers only."""
 
 from __future__ import annotations
 
@@ -71,9 +71,9 @@ def eventually(condition):
 
 
 def kubectl(region, *arguments, stdin=None):
-    done = subprocess.run(["kubectl", f"--context={region}", *arguments], input=stdin, capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
+    result = subprocess.run(["kubectl", f"--context={region}", *arguments], input=stdin, capture_output=True, text=True)
+    assert result.returncode == 0, result.stderr
+    return result.stdout
 
 
 def replicas(region):
@@ -105,10 +105,10 @@ def file(tmp_path_factory):
         patch.setenv("PATH", str(home), prepend=os.pathsep)
         patch.setenv("KUBECONFIG", str(lab.folder.path / "kubeconfig"))
         patch.setenv("KUBECACHEDIR", str(home / "cache"))
-        described = yaml.safe_load((lab.folder.path / "environment.yaml").read_text())
-        del described["provider"]
-        described["outages"] = {"partition_image": "python:3.12-slim"}  # the lab's image of that name has nft
-        (home / "foreign.yaml").write_text(yaml.safe_dump(described))
+        data = yaml.safe_load((lab.folder.path / "environment.yaml").read_text())
+        del data["provider"]
+        data["outages"] = {"partition_image": "python:3.12-slim"}  # the lab's image of that name has nft
+        (home / "foreign.yaml").write_text(yaml.safe_dump(data))
         with (home / "rbac.yaml").open("w") as manifest, redirect_stdout(manifest):
             assert main(["rbac", str(home / "foreign.yaml"), "--region", EAST, "--disruption"]) == 0
         kubectl(EAST, "apply", "-f", manifest.name)
@@ -125,9 +125,9 @@ def fleet(file):
 
 @pytest.fixture
 def outages(file, fleet):
-    made = provider_for(load_environment(file)).outages(fleet)
-    yield made
-    made.heal()
+    injector = provider_for(load_environment(file)).outages(fleet)
+    yield injector
+    injector.heal()
 
 
 @pytest.fixture
@@ -152,13 +152,13 @@ def echoes(file):
 
 
 def begin_and_die(file, mode, region, home):
-    """The runner keeps its journal in `home`, where nobody looks afterwards."""
+    """Inject an outage from a runner that is then killed. Its journal in `home` is never replayed."""
     command = [sys.executable, "-c", RUNNER, str(file), mode, region]
-    done = subprocess.run(command, cwd=ROOT, env=os.environ | {"MESHPROOF_HOME": str(home)}, capture_output=True)
-    assert done.returncode == -signal.SIGKILL, done.stderr.decode()
+    result = subprocess.run(command, cwd=ROOT, env=os.environ | {"MESHPROOF_HOME": str(home)}, capture_output=True)
+    assert result.returncode == -signal.SIGKILL, result.stderr.decode()
 
 
-def test_a_partition_lifts_itself_after_the_runner_is_killed(file, echoes, tmp_path):
+def test_partition_expires_after_runner_is_killed(file, echoes, tmp_path):
     begin_and_die(file, "isolation", EAST, tmp_path)
     assert not echoes()
     assert nft_tables(EAST).count("meshproof-partition") == 2
@@ -167,7 +167,7 @@ def test_a_partition_lifts_itself_after_the_runner_is_killed(file, echoes, tmp_p
     assert "meshproof-partition" not in nft_tables(EAST)
 
 
-def test_heal_lifts_a_partition_at_once(outages, echoes):
+def test_heal_removes_partition(outages, echoes):
     outages.begin(OutageOrder(OutageMode.ONE_WAY, (EAST,), within=timedelta(hours=1)))
     assert not echoes()
     outages.heal()
@@ -176,7 +176,7 @@ def test_heal_lifts_a_partition_at_once(outages, echoes):
     eventually(lambda: not leftovers(EAST))
 
 
-def test_a_statefulset_is_scaled_back_after_the_runner_is_killed(file, tmp_path):
+def test_timer_restores_statefulset_after_runner_is_killed(file, tmp_path):
     before = replicas(EAST)
     begin_and_die(file, "pods", EAST, tmp_path)
     assert replicas(EAST) == "0"
@@ -184,13 +184,13 @@ def test_a_statefulset_is_scaled_back_after_the_runner_is_killed(file, tmp_path)
     eventually(lambda: not leftovers(EAST))
 
 
-def test_a_timer_that_was_not_needed_is_removed(fleet):
+def test_unused_timer_is_deleted(fleet):
     with deployment_away(fleet, EAST, "kube-system", "coredns"):
         assert "job.batch/meshproof-timer" in leftovers(EAST)
     eventually(lambda: not leftovers(EAST))
 
 
-def test_nothing_is_scaled_down_if_the_timer_could_not_scale_it_back(outages):
+def test_no_scale_down_if_timer_lacks_permission(outages):
     kubectl(WEST, "delete", "rolebinding/meshproof-scale-back", "-n", WEST)
     generation = ("get", "statefulset/cockroachdb", "-n", WEST, "-o=jsonpath={.metadata.generation}")
     before = kubectl(WEST, *generation)
@@ -201,7 +201,7 @@ def test_nothing_is_scaled_down_if_the_timer_could_not_scale_it_back(outages):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_the_api_server_accepts_the_objects_of_the_add_ons(file, kind, tmp_path):
+def test_api_server_accepts_addon_manifests(file, kind, tmp_path):
     """All but custom resources, whose definitions come with the vendors' charts and images."""
     recorder = Recorder(sample(kind)).install(tmp_path)
     objects = recorder.objects(recorder.environment.regions[0].name)
@@ -213,16 +213,16 @@ def test_the_api_server_accepts_the_objects_of_the_add_ons(file, kind, tmp_path)
     assert output.count("(server dry run)") == len(items)
 
 
-def test_the_dns_add_on_makes_remote_names_resolve_by_node_port(file, tmp_path):
+def test_dns_addon_resolves_remote_names_via_node_port(file, tmp_path):
     corefile = json.dumps({"data": {"Corefile": ".:53 {\n health\n ready\n kubernetes cluster.local\n}\n"}})
     for region in (EAST, WEST):
         kubectl(region, "patch", "configmap/coredns", "-n", "kube-system", "-p", corefile)
-    described = yaml.safe_load(file.read_text()) | {
+    data = yaml.safe_load(file.read_text()) | {
         "kubeconfig": os.environ["KUBECONFIG"],
         "cni": {"kind": "native"},
         "addons": {"skip": ["storage", "cockroachdb", "policy"]},
     }
-    (tmp_path / "addons.yaml").write_text(yaml.safe_dump(described))
+    (tmp_path / "addons.yaml").write_text(yaml.safe_dump(data))
     generations = set()
     for _ in range(2):
         assert main(["addons", str(tmp_path / "addons.yaml"), "--state", str(tmp_path)]) == 0

@@ -1,4 +1,4 @@
-"""Each kind of failure is either absorbed or reported with its step and cause; `up` then resumes."""
+"""Cloud API errors are retried, or reported with their step and cause; `up` then resumes."""
 
 import pytest
 
@@ -22,7 +22,7 @@ TRANSIENT = {
 }
 
 
-def test_throttling_lost_responses_and_eventual_consistency_are_absorbed(site, cloud):
+def test_retries_transient_errors(site, cloud):
     site.double.faults = [Fault(*each) for each in TRANSIENT[cloud]]
     site.provision("up")
     site.assert_complete()
@@ -50,7 +50,7 @@ def test_throttling_lost_responses_and_eventual_consistency_are_absorbed(site, c
     ids=lambda value: getattr(value, "code", None),
 )
 @pytest.mark.usefixtures("no_quota_checks")
-def test_a_lasting_error_is_explained_and_up_resumes(site, fault, step, message):
+def test_reports_persistent_error_and_resumes(site, fault, step, message):
     site.double.faults = [fault]
     error = site.provision("up", status=4)
     assert any(line.startswith(f"step '{step}") and message in line for line in error.splitlines()), error
@@ -60,7 +60,7 @@ def test_a_lasting_error_is_explained_and_up_resumes(site, fault, step, message)
     site.assert_complete()
 
 
-def test_a_silent_host_is_named(site, cloud):
+def test_reports_unresponsive_host(site, cloud):
     silent = f"{site.pipeline.plan.regions[1].name}-node-1"
     site.double.silent = {silent}
     if cloud == "aws":
@@ -88,26 +88,26 @@ def test_a_silent_host_is_named(site, cloud):
         ("azure", "provider.machine_type", "Standard_D4s_v3", "not offered"),
     ],
 )
-def test_the_preflight_refuses_before_anything_is_created(site, path, value, message):
+def test_preflight_failure_creates_nothing(site, path, value, message):
     site.edit(*path.split("."), to=value)
     assert message in site.provision("up", status=4)
     assert site.double.changes == []
 
 
-def test_a_low_quota_is_found_before_anything_is_created(site):
+def test_low_quota_creates_nothing(site):
     site.double.vcpu_quota = 3
     assert "0 of 3 in use" in site.provision("up", status=4)
     assert site.double.changes == []
 
 
-def test_missing_tools_are_found_before_any_call(site, monkeypatch, tmp_path):
+def test_missing_tools_fail_before_any_call(site, monkeypatch, tmp_path):
     monkeypatch.setenv("PATH", str(tmp_path))
     assert "ssh, kubectl, helm not found" in site.provision("up", "--until", "add-ons", status=4)
     assert not site.double.used
 
 
 @pytest.mark.parametrize("cloud", ["aws"])
-def test_a_region_that_cannot_be_deleted_fails_down_but_not_the_other_regions(site):
+def test_down_continues_past_failed_region(site):
     site.provision("up")
     site.double.faults = [Fault("west-1 DeleteVpc$", "DependencyViolation")]
     assert "resources are left" in site.provision("down", status=4)
@@ -115,7 +115,7 @@ def test_a_region_that_cannot_be_deleted_fails_down_but_not_the_other_regions(si
 
 
 @pytest.mark.parametrize("kept", [False, True])
-def test_a_test_run_whose_hosts_never_answer_deletes_only_an_environment_of_its_own(site, kept, tmp_path):
+def test_ssh_timeout_deletes_only_temporary_environment(site, kept, tmp_path):
     site.edit("addons", to={"skip": ["cni", "cockroachdb"]})
     site.edit("provider", "ssh_timeout", to="1s")
     if kept:

@@ -31,7 +31,7 @@ def test_down_leaves_nothing_after_a_killed_up(site, cloud, point):
 
 
 @pytest.mark.timeout(900)
-def test_an_up_that_is_killed_again_and_again_makes_no_duplicates(site, cloud):
+def test_repeatedly_killed_up_creates_no_duplicates(site, cloud):
     kills = 0
     while site.killed(partial(site.provision, "up"), after={"aws": 2, "azure": 1}[cloud]):
         kills += 1
@@ -41,7 +41,7 @@ def test_an_up_that_is_killed_again_and_again_makes_no_duplicates(site, cloud):
     site.assert_complete()
 
 
-def test_a_down_that_is_killed_again_and_again_leaves_nothing(site):
+def test_repeatedly_killed_down_deletes_everything(site):
     site.provision("up")
     assert site.killed(partial(site.provision, "down"), after=1)
     while site.killed(partial(site.provision, "down"), after=5):

@@ -47,10 +47,12 @@ class BareLab:
     def __init__(self, owner, folder):
         self.owner, self.lab = owner, state.read_lab(LabFolder(folder))
 
-    def run(self, place, *argv, check=True):
-        done = subprocess.run(Entry(self.lab).command(place, argv), env=environment(), capture_output=True, text=True)
-        assert not (check and done.returncode), done.stderr
-        return done
+    def run(self, location, *argv, check=True):
+        result = subprocess.run(
+            Entry(self.lab).command(location, argv), env=environment(), capture_output=True, text=True
+        )
+        assert not (check and result.returncode), result.stderr
+        return result
 
     def bootstrap(self, name="east", check=True):
         return self.run("internet", sys.executable, "-c", PREAMBLE + BOOTSTRAP, self.lab.folder.path, name, check=check)
@@ -96,14 +98,14 @@ def test_bootstrap_resumes_and_is_idempotent(bare):
     assert host_settings() == before
 
 
-def test_a_node_of_another_cluster_is_left_alone(bare):
+def test_rejects_node_of_another_cluster(bare):
     bare.run(WORKER, "install", "-D", "/dev/null", "/etc/kubernetes/kubelet.conf")
 
     assert "a cluster that meshproof did not create" in bare.bootstrap(check=False).stderr
     bare.run(CONTROL_PLANE, "test", "!", "-e", "/var/lib/meshproof")
 
 
-def test_a_node_keeps_its_disk_across_a_power_cycle(bare):
+def test_disk_survives_power_cycle(bare):
     worker = Entry(bare.lab).topology.regions[0].nodes[1:]
     bare.run(WORKER, "touch", "/kept", "/run/lost")
 
@@ -115,7 +117,7 @@ def test_a_node_keeps_its_disk_across_a_power_cycle(bare):
     bare.run(WORKER, "test", "-e", "/kept", "-a", "!", "-e", "/run/lost")
 
 
-def test_a_container_of_the_users_image_ends_with_the_killed_owner(bare):
+def test_containers_exit_when_owner_is_killed(bare):
     ctr = ("ctr", "--namespace=k8s.io", "run", "--detach", "--null-io")
     bare.run(WORKER, *ctr, "example.test/own:1", "own", "sleep", "infinity")
     groups = [Path(each) for each in bare.lab.state.cgroups]
@@ -123,8 +125,8 @@ def test_a_container_of_the_users_image_ends_with_the_killed_owner(bare):
 
     bare.owner.kill()
 
-    def gone():  # a cgroup can be removed only when it has no processes
+    def cleaned_up():  # a cgroup can be removed only when it has no processes
         return not bare.lab.state.process.alive and not any(group.exists() for group in groups)
 
-    wait_for(gone, timedelta(minutes=1), "the end of the lab")
+    wait_for(cleaned_up, timedelta(minutes=1), "the end of the lab")
     assert "/run/lab" not in Path("/proc/self/mountinfo").read_text()

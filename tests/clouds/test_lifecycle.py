@@ -1,4 +1,4 @@
-"""plan, up, status, down and reap."""
+"""The commands plan, up, status, down and reap, against the cloud doubles."""
 
 import json
 import shutil
@@ -19,7 +19,7 @@ LONG_AGO = "2001-01-01T00:00:00Z"
 
 def test_up_creates_what_plan_shows_and_down_leaves_nothing(site, monkeypatch):
     monkeypatch.setenv("PATH", str(AZ_HOME / "bin"), prepend=":")  # once without the fork server
-    site.use_whole_sample()
+    site.use_full_sample()
     site.double.grant("provision")
     assert "an hour" in site.provision("plan")
     assert not site.double.used
@@ -47,9 +47,9 @@ def test_up_creates_what_plan_shows_and_down_leaves_nothing(site, monkeypatch):
     assert "absent" in site.provision("status")
 
 
-def test_our_own_judges_accept_the_networks_beside_a_foreign_one_with_the_same_cidr(site, cloud):
+def test_provisioned_vpcs_conform_despite_unrelated_vpc_with_same_cidr(site, cloud):
     site.double.grant("provision")
-    site.use_whole_sample()
+    site.use_full_sample()
     site.double.add_foreign_network({})
     site.provision("up")
     plan = site.pipeline.plan
@@ -67,7 +67,7 @@ def test_without_local_state_up_refuses_and_down_works(site):
     assert not site.double.inventory()
 
 
-def test_reap_and_down_delete_only_what_is_theirs(site):
+def test_reap_and_down_delete_only_managed_resources(site):
     other = {"meshproof-environment": "other"}
     for tags in (
         {},
@@ -94,7 +94,7 @@ def test_reap_and_down_delete_only_what_is_theirs(site):
 
 
 @pytest.mark.parametrize("cloud", ["azure"])
-def test_a_resource_group_with_a_foreign_resource_is_not_deleted(site):
+def test_keeps_resource_group_with_unmanaged_resource(site):
     site.provision("up")
     [group] = site.double.all("Microsoft.Resources/resourceGroups")
     site.double.put(f"{group['id']}/providers/Microsoft.Storage/storageAccounts/backups", {})
@@ -104,7 +104,7 @@ def test_a_resource_group_with_a_foreign_resource_is_not_deleted(site):
 
 
 @aws_only
-def test_a_file_that_no_longer_describes_the_environment_is_refused(site):
+def test_rejects_changed_layout_or_location(site):
     site.provision("up")
     site.edit("regions", 0, "node_count", to=3)
     assert "cannot change" in site.provision("up", status=4)
@@ -113,7 +113,7 @@ def test_a_file_that_no_longer_describes_the_environment_is_refused(site):
 
 
 @aws_only
-def test_two_processes_do_not_provision_at_once(site):
+def test_rejects_concurrent_provisioning(site):
     with site.pipeline.state.locked():
         assert "another process" in site.provision("up", status=4)
 

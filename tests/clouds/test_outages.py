@@ -1,4 +1,4 @@
-"""Outages through the cloud's API, made as on an attached environment and with the outage permissions only."""
+"""Outages through the cloud API, on an attached environment with only the outage permissions."""
 
 from dataclasses import replace
 from functools import partial
@@ -34,7 +34,7 @@ def names(fleet):
     return tuple(region.name for region in fleet.plan.regions)
 
 
-def test_regions_are_lost_and_return_one_by_one_using_every_permission(site, fleet):
+def test_restores_regions_individually_using_every_permission(site, fleet):
     outages, (a, b, c) = outages_of(fleet), names(fleet)
     outages.begin(OutageOrder(POWER, (a, b)))
     assert site.double.stopped() == {a: 2, b: 1}
@@ -54,7 +54,7 @@ def test_regions_are_lost_and_return_one_by_one_using_every_permission(site, fle
 
 
 @pytest.mark.parametrize("mode", [POWER, ISOLATION])
-def test_heal_finishes_after_the_runner_and_a_first_heal_were_killed(site, fleet, mode):
+def test_heal_resumes_after_kills(site, fleet, mode):
     assert site.killed(partial(outages_of(fleet).begin, OutageOrder(mode, names(fleet)[:1])), after=1)
     assert site.double.stopped() or site.double.cut_pairs()
     assert site.killed(partial(site.provision, "heal"), after=1)
@@ -63,7 +63,7 @@ def test_heal_finishes_after_the_runner_and_a_first_heal_were_killed(site, fleet
     assert not site.double.cut_pairs()
 
 
-def test_a_machine_that_does_not_start_stays_in_the_journal(site, fleet):
+def test_failed_start_stays_in_journal(site, fleet):
     outages = outages_of(fleet)
     outages.begin(OutageOrder(POWER, names(fleet)[:1]))
     site.double.faults = [Fault("StartInstances|node-2/start", "OperationNotAllowed")]
@@ -74,7 +74,7 @@ def test_a_machine_that_does_not_start_stays_in_the_journal(site, fleet):
     assert not site.double.stopped()
 
 
-def test_nothing_is_touched_without_the_section_the_flag_and_the_tag(site, fleet):
+def test_requires_section_flag_and_tag(site, fleet):
     assert not outages_of(replace(fleet, cloud_account=None)).modes
     assert not AttachProvider().outages(fleet).modes
     untagged = outages_of(replace(fleet, plan=replace(fleet.plan, name="other")))
@@ -85,7 +85,7 @@ def test_nothing_is_touched_without_the_section_the_flag_and_the_tag(site, fleet
 
 
 @pytest.mark.parametrize("cloud", ["aws"])
-def test_outages_that_would_harm_more_than_the_region_are_refused(site, fleet):
+def test_rejects_outages_with_side_effects(site, fleet):
     instance = site.double.instances("us-east-1")[0]
     site.double.regions["us-east-1"].create_subnet(instance.vpc_id, "10.0.2.0/24")
     instance.add_tag("aws:autoscaling:groupName", "nodes")

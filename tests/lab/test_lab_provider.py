@@ -147,7 +147,7 @@ def test_a_plan_that_no_lab_has_is_refused(home, tmp_path):
     elsewhere = environment.regions[0].model_copy(update={"as_number": 65000})
     changed = environment.model_copy(update={"regions": (elsewhere, *environment.regions[1:])})
 
-    with pytest.raises(ProvisionError, match="follow from the number of regions and nodes"):
+    with pytest.raises(ProvisionError, match="derived from the region and node counts"):
         provider_for(changed).up(changed, folder=tmp_path, progress=NoProgress())
 
 

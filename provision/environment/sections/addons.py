@@ -1,4 +1,4 @@
-"""What the add-on stage installs, and from where."""
+"""The environment file's `addons` section: add-ons to skip, and Helm chart overrides."""
 
 from __future__ import annotations
 

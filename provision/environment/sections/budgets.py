@@ -1,4 +1,4 @@
-"""What checks hold the environment to."""
+"""The environment file's `budgets` section: latency, throughput and recovery limits."""
 
 from __future__ import annotations
 
@@ -10,31 +10,29 @@ from provision.environment.values import Duration, Ratio
 
 
 class BudgetSettings(Section):
-    """Upper bounds that checks hold the environment to."""
+    """Limits that measurements are compared with."""
 
     convergence: Duration = Field(
-        default=Budgets().convergence, description="until a new or removed route is known everywhere"
+        default=Budgets().convergence, description="time for a route change to reach all nodes"
     )
     pod_ready: Duration = Field(
-        default=Budgets().pod_ready, description="until a running pod is reachable from the other regions"
+        default=Budgets().pod_ready, description="time until a running pod is reachable from the other regions"
     )
-    rtt_overhead: Duration = Field(
-        default=Budgets().rtt_overhead, description="round trip of pods above that of their nodes"
-    )
+    rtt_overhead: Duration = Field(default=Budgets().rtt_overhead, description="pod-to-pod RTT minus node-to-node RTT")
     throughput_ratio: Ratio = Field(
-        default=Budgets().throughput_ratio, description="least throughput of pods as a share of that of their nodes"
+        default=Budgets().throughput_ratio, description="minimum ratio of pod to node throughput"
     )
-    rto: Duration = Field(default=Budgets().rto, description="time without service after the loss of a region")
-    dns_answer: Duration = Field(default=Budgets().dns_answer, description="until DNS has answered, whatever it says")
+    rto: Duration = Field(default=Budgets().rto, description="recovery time objective for the loss of a region")
+    dns_answer: Duration = Field(default=Budgets().dns_answer, description="DNS query latency, for any response code")
     dns_change: Duration = Field(
-        default=Budgets().dns_change, description="until everybody sees a changed address, caches included"
+        default=Budgets().dns_change, description="propagation time of a DNS record change, including caches"
     )
-    clock_offset: Duration = Field(default=Budgets().clock_offset, description="between the clocks of any two nodes")
-    stall: Duration = Field(default=Budgets().stall, description="how long a transfer may stand still")
+    clock_offset: Duration = Field(default=Budgets().clock_offset, description="clock offset between any two nodes")
+    stall: Duration = Field(default=Budgets().stall, description="longest pause in a transfer")
     rejoin: Duration = Field(
         default=Budgets().rejoin,
-        description="until a region that returned takes part in the database again, with all its replicas",
+        description="time for a restored region to rejoin the database with all its replicas",
     )
     certificate: Duration = Field(
-        default=Budgets().certificate, description="for so long every certificate must still be valid"
+        default=Budgets().certificate, description="minimum remaining validity of every certificate"
     )

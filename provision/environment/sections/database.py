@@ -1,4 +1,4 @@
-"""The database that is stretched over the regions, and how to log in to it."""
+"""The environment file's `database` section: the database's Kubernetes objects and SQL credentials."""
 
 from __future__ import annotations
 
@@ -25,41 +25,39 @@ from provision.environment.values import (
 
 
 class AccessSettings(Section):
-    """How to log in to the database: with a certificate and its key, or with a password, all in files of their own."""
+    """SQL credentials as file paths: a client certificate and key (mTLS), or a password."""
 
-    user: UserName = Field(description="the user to log in as", examples=["root"])
+    user: UserName = Field(description="the SQL user", examples=["root"])
     ca_file: FilePath = Field(
         validation_alias=AliasChoices("ca_file", "authority"),
-        description="the file with the certificate of the database's authority",
+        description="the database's CA certificate file",
         examples=["~/.meshproof/prod/ca.crt"],
     )
-    certificate: FilePath | None = Field(default=None, description="the file with the user's certificate")
-    key: FilePath | None = Field(default=None, description="the file with its private key, readable by its owner only")
+    certificate: FilePath | None = Field(default=None, description="the client certificate file")
+    key: FilePath | None = Field(default=None, description="the client key file, readable by its owner only")
     password_file: FilePath | None = Field(
-        default=None, description="the file with the user's password and nothing else, readable by its owner only"
+        default=None, description="a file that contains just the password, readable by its owner only"
     )
     addresses: dict[str, HostPort] = Field(
         default_factory=dict,
-        description="where this machine reaches a region's database; a region without is reached from its probe pods",
+        description="SQL endpoint by region; regions without one are reached through their probe pods",
         examples=[{"us-east-1": "db-east.example.net:26257"}],
     )
 
 
 class Database(Section):
-    """The database that is stretched over the regions."""
+    """The database cluster that spans the regions."""
 
     engine: Literal["cockroachdb", "postgresql"] = Field(
         default="cockroachdb",
-        description="which database: cockroachdb; postgresql is the lab's stand-in, PostgreSQL with Patroni and etcd",
+        description="cockroachdb, or postgresql for the lab's stand-in (PostgreSQL with Patroni and etcd)",
     )
     namespaces: dict[str, DnsLabel] = Field(
         default_factory=dict,
-        description="the database's namespace in each region; by default named like the region",
+        description="the database's namespace in each region; by default the region's name",
         examples=[{"us-east-1": "us-east-1"}],
     )
-    ports: Ports = Field(
-        default=(26257, 8080), description="the TCP ports of the database: SQL and peers, then the console"
-    )
+    ports: Ports = Field(default=(26257, 8080), description="the TCP ports of the database: SQL and RPC, then HTTP")
     service: DnsLabel = Field(
         default=DatabasePlan().service, description="the name of its headless Service, and of its StatefulSet"
     )
@@ -67,13 +65,11 @@ class Database(Section):
         default=DatabasePlan().public_service, description="the name of the Service that clients use"
     )
     replicas: Annotated[int, Whole(1, 1000)] = Field(
-        default=DatabasePlan().replicas, description="its pods in each region"
+        default=DatabasePlan().replicas, description="database pods per region"
     )
-    cpu: Cpu | None = Field(default=None, description="CPU request of each of its pods", examples=[4])
-    memory: Memory | None = Field(default=None, description="memory request of each of its pods", examples=["8Gi"])
-    storage: Memory | None = Field(
-        default=None, description="size of the volume of each of its pods", examples=["50Gi"]
-    )
+    cpu: Cpu | None = Field(default=None, description="CPU request per pod", examples=[4])
+    memory: Memory | None = Field(default=None, description="memory request per pod", examples=["8Gi"])
+    storage: Memory | None = Field(default=None, description="size of the volume per pod", examples=["50Gi"])
     must_survive: tuple[Word, ...] = Field(
         default=(),
         description="SQL databases that must survive the loss of a region",
@@ -82,21 +78,19 @@ class Database(Section):
     service_account: DnsName = Field(
         default=DatabasePlan().service_account, description="the ServiceAccount that its pods run as"
     )
-    node_secret: DnsName = Field(
-        default=DatabasePlan().node_secret, description="the Secret with the certificates of its members"
-    )
+    node_secret: DnsName = Field(default=DatabasePlan().node_secret, description="the Secret with the node certificate")
     client_secret: DnsName = Field(
-        default=DatabasePlan().client_secret, description="the Secret with those of the client root"
+        default=DatabasePlan().client_secret, description="the Secret with root's client certificate"
     )
     certificate_folder: Folder = Field(
-        default=DatabasePlan().certificate_folder, description="where its pods have their certificates"
+        default=DatabasePlan().certificate_folder, description="the certificate directory in its pods"
     )
     access: AccessSettings | None = Field(
-        default=None, description="how to log in; without it, checks that need a login are not tested"
+        default=None, description="SQL credentials; without them, checks that need a login are not tested"
     )
 
     def plan(self, regions: Iterable[str]) -> DatabasePlan:
-        """The same as judges know it, for regions of those names."""
+        """Convert to a plan; each region's namespace defaults to its name."""
         namespaces = {region: region for region in regions} | self.namespaces
         return DatabasePlan(
             engine=self.engine,
@@ -117,7 +111,7 @@ class Database(Section):
 
     @classmethod
     def from_plan(cls, plan: DatabasePlan) -> Self:
-        """The section that says the same."""
+        """Build the section for a plan."""
         return cls.model_validate(
             {
                 "engine": plan.engine,
@@ -126,7 +120,7 @@ class Database(Section):
                 "service": plan.service,
                 "public_service": plan.public_service,
                 "replicas": plan.replicas,
-                # Whole numbers are processors in the file, and thousandths of them in the plan.
+                # A bare number is cores in the file and millicores in the plan.
                 "cpu": None if plan.cpu is None else f"{plan.cpu}m",
                 "memory": plan.memory,
                 "storage": plan.storage,

@@ -1,4 +1,4 @@
-"""How outages are made. None is made without --allow-disruption."""
+"""The environment file's `outages` section: opt-ins for fault injection."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ class CloudOutageSettings(Section):
     account: AwsAccount | None = Field(default=None, description="on AWS: the account ID, in quotes")
     subscription: AzureSubscription | None = Field(default=None, description="on Azure: the subscription ID")
     modes: tuple[Literal["isolation", "power"], ...] = Field(
-        default=("isolation", "power"), description="isolation cuts a region off; power stops two regions' machines"
+        default=("isolation", "power"), description="isolation partitions a region; power stops two regions' machines"
     )
 
 
 class OutageSettings(Section):
-    """How outages are made. None is made without --allow-disruption."""
+    """How outages are injected. All require --allow-disruption."""
 
     partition_image: Word | None = Field(
         default=None,

@@ -1,4 +1,4 @@
-"""What the network policy is meant to do."""
+"""The environment file's `policy` section: pod roles and the flows allowed between them."""
 
 from __future__ import annotations
 
@@ -11,38 +11,37 @@ from provision.environment.sections.section import Section
 from provision.environment.values import DnsLabel, LabelKey, Ports, Selector, Word
 
 
-class Flow(Section):
-    """Traffic that the policy must let through; everything between roles that is not listed must be blocked."""
+class PolicyFlow(Section):
+    """Traffic that the policy must allow. Unlisted traffic between roles must be denied."""
 
     source: Word = Field(alias="from", description="the role that opens the connection", examples=["client"])
-    target: Word = Field(alias="to", description="the role that is connected to", examples=["database"])
+    target: Word = Field(alias="to", description="the role that accepts the connection", examples=["database"])
     ports: Ports = Field(description="TCP ports", examples=[[26257, 8080]])
     regions: tuple[str, ...] = Field(
-        default=(), description="the regions of the target where this holds; by default all", examples=[["us-east-1"]]
+        default=(), description="the destination regions; by default all", examples=[["us-east-1"]]
     )
-    same_region: StrictBool = Field(default=False, description="whether it holds between pods of one region only")
+    same_region: StrictBool = Field(default=False, description="whether both pods must be in the same region")
 
 
 class PolicyIntent(Section):
-    """What the network policy is meant to do, in the words of its owner and not of its implementation."""
+    """The intended effect of the network policy, independent of its implementation."""
 
     roles: dict[str, Selector] = Field(
         default_factory=dict,
-        description="a name for the pods that have a label",
+        description="the pod label of each role",
         examples=[{"database": "app=cockroachdb", "client": "app=cockroachdb-client"}],
     )
-    allow: tuple[Flow, ...] = Field(default=(), description="what must get through")
+    allow: tuple[PolicyFlow, ...] = Field(default=(), description="the allowed flows")
     region_label: LabelKey = Field(
-        default="geography", description="the label by which database pods say their region; empty where none does"
+        default="geography", description="the key of the region label on database pods; empty for none"
     )
     namespace: DnsLabel | None = Field(
         default=None,
-        description="where pods that wear the roles' labels are put to try what gets through; by default with the "
-        "probes",
+        description="the namespace of the test pods that carry the roles' labels; by default probes.namespace",
     )
 
     def plan(self) -> PolicyPlan:
-        """The same as judges know it."""
+        """Convert to a plan."""
         return PolicyPlan(
             roles=tuple(PolicyRole(name, *label.split("=", 1)) for name, label in self.roles.items()),
             allow=tuple(
@@ -54,11 +53,11 @@ class PolicyIntent(Section):
 
     @classmethod
     def from_plan(cls, plan: PolicyPlan) -> Self:
-        """The section that says the same."""
+        """Build the section for a plan."""
         return cls(
             roles={role.name: f"{role.key}={role.value}" for role in plan.roles},
             allow=tuple(
-                Flow.model_validate(
+                PolicyFlow.model_validate(
                     {
                         "from": flow.source,
                         "to": flow.target,

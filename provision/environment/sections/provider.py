@@ -1,4 +1,4 @@
-"""Who brings the environment up."""
+"""The environment file's `provider` section: attach, lab, aws, azure or ssh."""
 
 from __future__ import annotations
 
@@ -26,34 +26,32 @@ from provision.lab_options import PolicyPeers, Timers
 
 
 class AttachSettings(Section):
-    """Use clusters that are there. Only the probes' own pods are made in them."""
+    """Use existing clusters."""
 
-    kind: Literal["attach"] = Field(default="attach", description="attach: use clusters that are there")
+    kind: Literal["attach"] = Field(default="attach", description="attach: use existing clusters")
 
 
 class LabSettings(Section):
-    """The lab: namespaces on this machine that stand in for clouds, nodes and pods."""
+    """Simulate VPCs, nodes and pods in Linux namespaces on this machine."""
 
     kind: Literal["lab"] = Field(description="lab: the lab on this machine")
     name: DnsLabel | None = Field(
-        default=None, description="the running lab to use; without it one is brought up for the run", examples=["demo"]
+        default=None, description="the running lab to use; by default the run starts its own", examples=["demo"]
     )
-    pods: Annotated[int, Whole(0, 50)] = Field(
-        default=1, description="sample workload pods on each node of a lab that is brought up"
-    )
-    timers: Timers = Field(default=Timers.FAST, description="BGP timers of a lab that is brought up")
+    pods: Annotated[int, Whole(0, 50)] = Field(default=1, description="sample workload pods on each node of a new lab")
+    timers: Timers = Field(default=Timers.FAST, description="BGP timers of a new lab")
     database: StrictBool = Field(
         default=False,
-        description="whether the database of a lab that is brought up runs; without it, it runs when a check needs it",
+        description="whether a new lab always starts its database; otherwise only if a check needs it",
     )
     policy_peers: PolicyPeers = Field(
         default=PolicyPeers.FEDERATION,
-        description="by what Calico's policies know the pods of other clusters: federation or network-sets",
+        description="how Calico policy selects remote pods: federation or network-sets",
     )
 
 
 class ProvisionedSettings(Section):
-    """What the providers that install Kubernetes have in common."""
+    """Common settings of the providers that install Kubernetes."""
 
     kind: str
     distribution: Distribution = Field(default=Distribution.KUBEADM, description="kubeadm or k3s")
@@ -62,7 +60,7 @@ class ProvisionedSettings(Section):
 
 
 class CloudSettings(ProvisionedSettings):
-    """What the providers that create machines have in common."""
+    """Common settings of the providers that create machines."""
 
     machine_type: Word
     disk: Memory = Field(default=128 * 2**30, description="size of each node's disk, which also holds local volumes")
@@ -111,7 +109,7 @@ class SshHost(Section):
 
 
 class SshSettings(ProvisionedSettings):
-    """Install Kubernetes on existing machines. The section `ssh` says how to log in."""
+    """Install Kubernetes on existing machines, with the login of the `ssh` section."""
 
     kind: Literal["ssh"] = Field(description="ssh: install Kubernetes on the listed machines")
     hosts: tuple[SshHost, ...] = Field(description="the machines; the first of each region is its control plane")

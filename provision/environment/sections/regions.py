@@ -1,4 +1,4 @@
-"""The regions, the mesh that joins them, and the network below it."""
+"""The environment file's `regions`, `cni` and `underlay` sections: CIDRs, ASNs, encapsulation and MTU."""
 
 from __future__ import annotations
 
@@ -25,39 +25,37 @@ from provision.environment.values import (
 
 
 class RouteReflectors(Section):
-    """Which nodes reflect routes: either by label or by name."""
+    """The route reflector nodes, selected either by label or by name."""
 
     label: Selector | None = Field(
-        default=None, description="the label that the reflectors have", examples=[f"{REFLECTOR_LABEL}=true"]
+        default=None, description="the reflectors' node label", examples=[f"{REFLECTOR_LABEL}=true"]
     )
     nodes: tuple[DnsName, ...] = Field(
-        default=(), description="the reflectors' node names, where they have no label", examples=[["node-1"]]
+        default=(), description="the reflectors' node names, instead of a label", examples=[["node-1"]]
     )
 
 
 class Region(Section):
-    """One region: a network, a Kubernetes cluster in it, and its place in the mesh."""
+    """One region: a VPC and its Kubernetes cluster."""
 
     name: DnsLabel = Field(description="the region's name, used in every report", examples=["us-east-1"])
     context: Word | None = Field(
-        default=None, description="the context in the kubeconfig; by default named like the region"
+        default=None, description="the context in the kubeconfig; by default the region's name"
     )
-    kubeconfig: FilePath | None = Field(
-        default=None, description="this region's kubeconfig, where it is not the one given for all"
-    )
+    kubeconfig: FilePath | None = Field(default=None, description="overrides the top-level kubeconfig")
     network: Network | None = Field(
-        default=None, description="the VPC's or VNet's range, which holds node_cidr", examples=["10.0.0.0/16"]
+        default=None, description="the VPC or VNet CIDR, which contains node_cidr", examples=["10.0.0.0/16"]
     )
     node_cidr: Network = Field(description="the subnet of the nodes", examples=["10.0.1.0/24"])
-    pod_cidr: Network = Field(description="the range of pod addresses", examples=["192.168.0.0/18"])
-    service_cidr: Network = Field(description="the range of ClusterIPs", examples=["172.20.0.0/16"])
+    pod_cidr: Network = Field(description="the pod CIDR", examples=["192.168.0.0/18"])
+    service_cidr: Network = Field(description="the service (ClusterIP) CIDR", examples=["172.20.0.0/16"])
     dns_address: Address | None = Field(
         default=None,
         description="the ClusterIP of kube-dns; by default the tenth address of service_cidr",
         examples=["172.20.0.10"],
     )
     node_count: Annotated[int, Whole(1, 5000)] = Field(
-        description="how many nodes there must be, control plane included", examples=[4]
+        description="the expected number of nodes, control plane included", examples=[4]
     )
     block_size: Annotated[int, Whole(8, 32)] | None = Field(
         default=None,
@@ -65,11 +63,11 @@ class Region(Section):
         "by default 26 with Calico and 24 otherwise; 32 where each pod gets an address from the VPC (native)",
     )
     as_number: Annotated[int, Whole(1, 4294967294)] | None = Field(
-        default=None, description="the cluster's AS number (calico-bgp)", examples=[64512]
+        default=None, description="the cluster's ASN (calico-bgp)", examples=[64512]
     )
     cluster_id: ClusterId | None = Field(
         default=None,
-        description="the route reflectors' cluster id (calico-bgp) or the cluster's id in the mesh, 1 to 511 "
+        description="the route reflectors' cluster id (calico-bgp) or the Cluster Mesh id, 1 to 511 "
         "(cilium-clustermesh)",
         examples=["244.0.0.1"],
     )
@@ -80,17 +78,17 @@ class Region(Section):
     )
     route_reflectors: RouteReflectors | None = Field(
         default=None,
-        description=f"which nodes reflect routes (calico-bgp); by default those labelled {REFLECTOR_LABEL}=true",
+        description=f"the route reflector nodes (calico-bgp); by default those labelled {REFLECTOR_LABEL}=true",
     )
 
 
 class CniSettings(Section):
-    """The mesh that joins the clusters."""
+    """The CNI that connects the clusters."""
 
-    kind: Cni = Field(description="which mesh", examples=["calico-bgp"])
+    kind: Cni = Field(description="the CNI and its multi-cluster mode", examples=["calico-bgp"])
     encapsulation: Encapsulation | None = Field(
         default=None,
-        description="how a pod's packet travels between nodes; by default ipip (Calico), vxlan (Cilium) or none",
+        description="encapsulation of pod traffic between nodes; by default ipip (Calico), vxlan (Cilium) or none",
     )
     cross_subnet: StrictBool = Field(
         default=False,
@@ -98,7 +96,7 @@ class CniSettings(Section):
     )
     services_routed: StrictBool | None = Field(
         default=None,
-        description="whether service ranges are advertised between the clusters; by default yes with Calico only",
+        description="whether service CIDRs are advertised between the clusters; by default yes with Calico only",
     )
     federation: StrictBool | None = Field(
         default=None,
@@ -109,29 +107,28 @@ class CniSettings(Section):
 
 
 class Underlay(Section):
-    """The network below the mesh: the cloud's."""
+    """The VPC network between the nodes."""
 
     cloud: Literal["aws", "azure", "other"] | None = Field(
-        default=None, description="whose cloud it is; by default the profile's, else another"
+        default=None, description="the cloud; by default that of the profile or provider, else other"
     )
     path_mtu: Annotated[int, Whole(576, 65535)] = Field(
         default=UnderlayPlan().path_mtu,
-        description="the largest IP packet, in bytes, that nodes of different regions can send each other whole",
+        description="the path MTU between nodes of different regions, in bytes",
     )
     administrators: tuple[Source, ...] = Field(
         validation_alias=AliasChoices("administrators", "operators"),
         default=(),
-        description="addresses that may use SSH and the Kubernetes API",
+        description="source CIDRs that may use SSH and the Kubernetes API",
         examples=[["198.51.100.20/32"]],
     )
     open_ports: tuple[PortRange, ...] = Field(
         default=UnderlayPlan().open_ports,
-        description="TCP ports that security groups open to the administrators, and to nobody else",
+        description="TCP ports that security groups open to the administrators only",
         examples=[[22, 6443, "30000-32767"]],
     )
     cloud_facts: Literal["aws", "azure"] | FilePath | None = Field(
         default=None,
-        description="what the cloud says of networks, routes, peerings and security groups: aws or azure to ask it, or "
-        "a file",
+        description="the source of VPC, route, peering and security group facts: aws, azure, or a file",
         examples=["aws", "azure", "cloud.json"],
     )

@@ -1,4 +1,4 @@
-"""What all sections of the environment file have in common."""
+"""The base model of the environment file's sections."""
 
 from __future__ import annotations
 
@@ -6,6 +6,6 @@ from pydantic import BaseModel, ConfigDict
 
 
 class Section(BaseModel):
-    """A mapping of the file: unknown keys are mistakes, and nobody changes it once it is read."""
+    """An immutable mapping that rejects unknown keys."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)

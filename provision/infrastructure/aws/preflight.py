@@ -1,4 +1,4 @@
-"""Read-only checks and lookups in one region: zone, image, instance type and quotas."""
+"""Check an AWS region's zone, AMI, instance type and quotas before anything is created."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def check_region(ec2: Ec2, plan: Plan, settings: AwsSettings) -> None:
 
 
 def choose_zone(ec2: Ec2, settings: AwsSettings) -> str:
-    """The configured availability zone, or the first that offers the instance type."""
+    """Return the configured availability zone, or the first that offers the instance type."""
     offerings = ec2.describe(
         "instance_type_offerings", {"instance-type": settings.machine_type}, LocationType="availability-zone"
     )
@@ -59,7 +59,7 @@ def choose_zone(ec2: Ec2, settings: AwsSettings) -> str:
 
 
 def choose_image(ec2: Ec2, settings: AwsSettings) -> Json:
-    """The configured AMI, or Canonical's newest Ubuntu 24.04."""
+    """Return the configured AMI, or Canonical's newest Ubuntu 24.04."""
     if wanted := settings.images.get(ec2.region):
         images = ec2.describe("images", {"image-id": wanted})
     else:

@@ -1,4 +1,4 @@
-"""EC2 resources by tag: find, create once, delete in dependency order."""
+"""Find EC2 resources by tag, create them idempotently, and delete them in dependency order."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ VISIBLE_WITHIN = 30.0
 
 _GONE = ("terminated", "deleting", "deleted", "failed", "rejected", "expired")
 _IN_USE = "DependencyViolation|.*InUse|InvalidStateTransition|AuthFailure"
-"""AuthFailure is what ReleaseAddress answers while the address is still being disassociated."""
+"""ReleaseAddress returns AuthFailure while the address is still being disassociated."""
 
 
 @dataclass(frozen=True)
@@ -55,13 +55,13 @@ DELETION_ORDER = (ADDRESS, PEERING, KEY_PAIR, GROUP, SUBNET, ROUTE_TABLE, GATEWA
 
 
 def state_of(item: Json) -> str:
-    """The lifecycle state of a described resource; empty if its type has none."""
+    """Return the lifecycle state of a described resource; empty if its type has none."""
     state = item.get("State") or item.get("Status") or ""
     return state if isinstance(state, str) else str(state.get("Name") or state["Code"])
 
 
 def find(ec2: Ec2, kind: Kind, run_id: str = "") -> list[Json]:
-    """Live resources of one run, or of all. A peering counts in its requester's region.
+    """Return the live resources of one run, or of all. A peering counts in its requester's region.
 
     The tags are checked here as well as by the filter, because the result decides what is deleted.
     """
@@ -76,7 +76,7 @@ def find(ec2: Ec2, kind: Kind, run_id: str = "") -> list[Json]:
 
 
 def scan(ec2: Ec2, run_id: str = "") -> list[Resource]:
-    """Everything that `find` finds in the region."""
+    """List the region's tagged resources of all kinds."""
     return [
         Resource(ec2.region, kind.name, item[kind.id_field], tags_of(item), state_of(item))
         for kind in (*WITH_INSTANCE, *DELETION_ORDER)
@@ -88,14 +88,14 @@ def ensure(ec2: Ec2, run: Run, kind: Kind, name: str, **parameters: Any) -> Json
     """Describe the run's resource with this Name tag, creating it from `parameters` if there is none."""
 
     def existing() -> Json | None:
-        found = [item for item in find(ec2, kind, run.id) if tags_of(item).get("Name") == name]
-        if len(found) > 1:
+        matches = [item for item in find(ec2, kind, run.id) if tags_of(item).get("Name") == name]
+        if len(matches) > 1:
             raise ProvisionError(
-                f"{kind.name} {name} exists {len(found)} times",
-                observed=", ".join(item[kind.id_field] for item in found),
+                f"{kind.name} {name} exists {len(matches)} times",
+                observed=", ".join(item[kind.id_field] for item in matches),
                 remedy="`meshproof down FILE` deletes all of them",
             )
-        return found[0] if found else None
+        return matches[0] if matches else None
 
     if item := existing():
         return item
@@ -106,8 +106,8 @@ def ensure(ec2: Ec2, run: Run, kind: Kind, name: str, **parameters: Any) -> Json
     except AwsError as error:
         if error.matches(NO_RESPONSE):
             with suppress(ProvisionError):
-                briefly = replace(ec2.step, started=monotonic(), timeout=VISIBLE_WITHIN)
-                return briefly.wait_for(f"{kind.name} {name}, which may have been created", existing)
+                short_step = replace(ec2.step, started=monotonic(), timeout=VISIBLE_WITHIN)
+                return short_step.wait_for(f"{kind.name} {name}, which may have been created", existing)
         raise
     return ec2.step.wait_for(f"{kind.name} {name}", existing)
 
@@ -121,12 +121,12 @@ def delete_all(ec2: Ec2, run_id: str) -> None:
         for item in find(ec2, kind, run_id):
             _delete(ec2, kind, item)
 
-    def nothing_left() -> bool:
-        left = scan(ec2, run_id)
-        ec2.step.log(f"left: {', '.join(resource.id for resource in left) or 'nothing'}")
-        return not left
+    def all_deleted() -> bool:
+        remaining = scan(ec2, run_id)
+        ec2.step.log(f"left: {', '.join(resource.id for resource in remaining) or 'nothing'}")
+        return not remaining
 
-    ec2.step.wait_for("deleted resources to disappear", nothing_left, interval=10)
+    ec2.step.wait_for("deleted resources to disappear", all_deleted, interval=10)
 
 
 def _delete(ec2: Ec2, kind: Kind, item: Json) -> None:

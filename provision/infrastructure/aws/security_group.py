@@ -1,4 +1,4 @@
-"""The nodes' security group: what Kubernetes, the CNI and the probes need, from where they need it."""
+"""Compute and reconcile the least-privilege ingress rules of the nodes' EC2 security group."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ class IngressRule:
     description: str = field(default="", compare=False)
 
     def permission(self) -> Json:
-        """As an item of IpPermissions."""
+        """Convert to an IpPermissions item."""
         source = {"CidrIp": self.source} | ({"Description": self.description} if self.description else {})
         return {"IpProtocol": self.protocol, "FromPort": self.first, "ToPort": self.last, "IpRanges": [source]}
 
 
 def ingress_rules(plan: Plan, region: RegionPlan) -> Iterator[IngressRule]:
-    """The rules of one region. Sources are CIDRs: a group cannot be referenced across an inter-region peering."""
+    """Yield a region's rules. Sources are CIDRs: a group cannot be referenced across an inter-region peering."""
     local, nodes = [region.node_cidr], [each.node_cidr for each in plan.regions]
     for ports in plan.underlay.open_ports:
         yield from _allow("administrators", plan.underlay.operators, "tcp", *ports)
@@ -63,19 +63,19 @@ def ingress_rules(plan: Plan, region: RegionPlan) -> Iterator[IngressRule]:
 
 def reconcile(ec2: Ec2, group: Json, rules: Iterable[IngressRule]) -> None:
     """Add missing rules and revoke other CIDR rules, such as those for an administrator's previous address."""
-    wanted = set(rules)
+    desired = set(rules)
     present = {
         IngressRule(each["IpProtocol"], each.get("FromPort", ANY), each.get("ToPort", ANY), source["CidrIp"])
         for each in group["IpPermissions"]
         for source in each["IpRanges"]
     }
-    for operation, changed, done in (
-        ("authorize_security_group_ingress", wanted - present, "InvalidPermission.Duplicate"),
-        ("revoke_security_group_ingress", present - wanted, "InvalidPermission.NotFound"),
+    for operation, changed, ignored_code in (
+        ("authorize_security_group_ingress", desired - present, "InvalidPermission.Duplicate"),
+        ("revoke_security_group_ingress", present - desired, "InvalidPermission.NotFound"),
     ):
         if changed:
             permissions = [rule.permission() for rule in sorted(changed)]
-            ec2.call(operation, GroupId=group["GroupId"], IpPermissions=permissions, ignore=done)
+            ec2.call(operation, GroupId=group["GroupId"], IpPermissions=permissions, ignore=ignored_code)
 
 
 def _allow(description: str, sources: Iterable[IPv4Network], protocol: str, *ports: int) -> list[IngressRule]:

@@ -1,4 +1,4 @@
-"""A VPC with one public subnet in each region, peered in a full mesh, and EC2 instances with Elastic IP addresses."""
+"""Provision AWS: one VPC and public subnet per region, full-mesh peering, and EC2 instances with Elastic IPs."""
 
 from __future__ import annotations
 
@@ -48,16 +48,16 @@ class AwsInfrastructure:
     tools: tuple[str, ...] = ()
 
     def planned(self) -> Mapping[str, int]:
-        """Counts by EC2 resource type."""
+        """Count the planned resources by EC2 type."""
         regions, nodes = len(self.plan.regions), sum(region.node_count for region in self.plan.regions)
         counts = dict.fromkeys(reversed(resources.DELETION_ORDER), regions) | {resources.PEERING: comb(regions, 2)}
         counts |= dict.fromkeys((resources.ADDRESS, *resources.WITH_INSTANCE), nodes)
         return {kind.name: count for kind, count in counts.items()}
 
     def resources(self) -> list[Resource]:
-        """What carries our tags in the plan's regions."""
-        home, account = self.plan.regions[0].name, self.settings.account
-        self.runner.run([Step("verify account", "", lambda step: Ec2(home, step).require_account(account))])
+        """List the tagged resources in the planned regions."""
+        region, account = self.plan.regions[0].name, self.settings.account
+        self.runner.run([Step("verify account", "", lambda step: Ec2(region, step).require_account(account))])
         return [each for found in self._each_region("list resources", resources.scan).values() for each in found]
 
     def preflight(self) -> None:
@@ -65,7 +65,7 @@ class AwsInfrastructure:
         self._each_region("check quotas", lambda ec2: preflight.check_region(ec2, self.plan, self.settings))
 
     def up(self, run: Run) -> dict[str, tuple[Host, ...]]:
-        """Create what is missing; what is billed comes last."""
+        """Create the missing resources, billable ones last."""
         vpcs = self._each_region("create VPC", partial(self._network, run))
         self._each_region("peer VPCs", partial(self._peerings, run, vpcs))
         instances = self._each_region("launch instances", lambda ec2: self._instances(run, vpcs[ec2.region], ec2))
@@ -76,7 +76,7 @@ class AwsInfrastructure:
         )
 
     def down(self, run_id: str) -> None:
-        """A failure in one region does not stop the others."""
+        """Delete the run's resources. A failure in one region does not stop the others."""
         self._each_region("delete resources", lambda ec2: resources.delete_all(ec2, run_id))
 
     def _each_region(self, name: str, action: Callable[[Ec2], T], timeout: float = 900) -> dict[str, T]:
@@ -160,14 +160,14 @@ class AwsInfrastructure:
         """Keys are stored once read: cloud-init prints them to the console on the first boot only."""
         name, instance_id = tags_of(instance)["Name"], instance["InstanceId"]
 
-        def printed() -> tuple[str, ...]:
+        def read_keys() -> tuple[str, ...]:
             console = ec2.call("get_console_output", InstanceId=instance_id, Latest=True).get("Output", "")
             ec2.step.log("\n".join(console.splitlines()[-3:]))
             return public_keys(block[1]) if (block := _HOST_KEYS.search(console)) else ()
 
         stored = self.state.path / f"{instance_id}.pub"
         if not stored.exists():
-            keys = ec2.step.wait_for(f"{name} ({instance_id}) to print its SSH host keys", printed, interval=10)
+            keys = ec2.step.wait_for(f"{name} ({instance_id}) to print its SSH host keys", read_keys, interval=10)
             self.state.write(stored.name, "\n".join(keys))
         return Host(
             name,
@@ -196,12 +196,12 @@ def _configure(ec2: Ec2, run: Run, instance: Json) -> str:
 
 def _accept(requester: Ec2, accepter: Ec2, peering: str) -> bool:
     """Accept the peering once it has reached the accepter's region; return whether both regions see it active."""
-    [found] = accepter.describe("vpc_peering_connections", VpcPeeringConnectionIds=[peering])
-    state = state_of(found)
+    [connection] = accepter.describe("vpc_peering_connections", VpcPeeringConnectionIds=[peering])
+    state = state_of(connection)
     if state == "pending-acceptance":
         accepter.call("accept_vpc_peering_connection", VpcPeeringConnectionId=peering, ignore="InvalidStateTransition")
     elif state not in ("initiating-request", "provisioning", "active"):
-        raise ProvisionError(f"peering {peering} is {state}", observed=found["Status"].get("Message", ""))
+        raise ProvisionError(f"peering {peering} is {state}", observed=connection["Status"].get("Message", ""))
     [requested] = requester.describe("vpc_peering_connections", VpcPeeringConnectionIds=[peering])
     return state == state_of(requested) == "active"
 

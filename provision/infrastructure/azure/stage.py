@@ -1,4 +1,4 @@
-"""One resource group for each run, filled by one deployment and deleted as a whole."""
+"""Provision Azure: one resource group per run, created by one ARM deployment and deleted as a unit."""
 
 from __future__ import annotations
 
@@ -44,13 +44,13 @@ class AzureInfrastructure:
     tools: tuple[str, ...] = ("az",)
 
     def planned(self) -> Mapping[str, int]:
-        """Counts by Resource Manager type."""
+        """Count the planned resources by Resource Manager type."""
         regions, nodes = len(self.plan.regions), sum(region.node_count for region in self.plan.regions)
         networks = {GROUP: 1, NSG: regions, VNET: regions, PEERING: regions * (regions - 1)}
         return networks | dict.fromkeys((PUBLIC_IP, NIC, VM, "Microsoft.Compute/disks"), nodes)
 
     def resources(self) -> list[Resource]:
-        """The resource groups that carry our tags."""
+        """Return the resource groups that carry our tags."""
         return self.runner.run([self._step("list resource groups", _groups)])[0]
 
     def preflight(self) -> None:
@@ -58,7 +58,7 @@ class AzureInfrastructure:
         self.runner.run(self._step("check quotas", partial(self._check, each), each.name) for each in self.plan.regions)
 
     def up(self, run: Run) -> dict[str, tuple[Host, ...]]:
-        """Deploy the template, then ask each VM for its host key through Run Command."""
+        """Deploy the template, then read each VM's host key through Run Command."""
         template, timeout = Template(self.plan, self.settings, run), self.settings.boot_timeout.total_seconds()
         [addresses] = self.runner.run([self._step("deploy networks and VMs", partial(self._deploy, template))])
         vms = {name: template.id_of(VM, name) for region in self.plan.regions for name in planned_nodes(region)}
@@ -91,7 +91,7 @@ class AzureInfrastructure:
                 require_quota(usage["name"]["localizedValue"], needed=vcpus * region.node_count, used=used, limit=limit)
 
     def _size(self, region: RegionPlan, az: Az) -> Json:
-        """The VM size's SKU, filtered by the server: the unfiltered list has every SKU of every region."""
+        """Return the VM size's SKU, filtered by the server: the unfiltered list has every SKU of every region."""
         wanted, url = self.settings.machine_type, f"/subscriptions/{az.subscription}/providers/Microsoft.Compute/skus"
         query = ("api-version=2021-07-01", f"$filter=location eq '{region.name}'")
         for sku in az("rest", "--url", url, "--url-parameters", *query)["value"]:
@@ -104,7 +104,7 @@ class AzureInfrastructure:
         )
 
     def _deploy(self, template: Template, az: Az) -> dict[str, str]:
-        """Returns the public IP addresses by node name."""
+        """Deploy and return the public IP addresses by node name."""
         group, tags = template.run.name, (f"{key}={value}" for key, value in template.run.tags.items())
         az("group", "create", "--name", group, "--location", self.plan.regions[0].name, "--tags", *tags)
         file = self.state.write("template.json", json.dumps(template.render(), indent=2))
@@ -119,14 +119,14 @@ class AzureInfrastructure:
 def _host_keys(vm: str, az: Az) -> tuple[str, ...]:
     script = ("--command-id", "RunShellScript", "--scripts", "cat /etc/ssh/ssh_host_ed25519_key.pub")
 
-    def printed() -> tuple[str, ...]:
+    def read_keys() -> tuple[str, ...]:
         # A VM runs one command at a time; that of a killed run may not have finished.
         result = az("vm", "run-command", "invoke", *script, "--ids", vm, ignore="execution is in progress") or {}
         output = "\n".join(status["message"] for status in result.get("value", ()))
         az.step.log(output)
         return public_keys(output)
 
-    return az.step.wait_for("the SSH host key", printed, interval=10)
+    return az.step.wait_for("the SSH host key", read_keys, interval=10)
 
 
 def _groups(az: Az) -> list[Resource]:
@@ -143,10 +143,10 @@ def _delete(run_id: str, az: Az) -> None:
 
     for group in remaining():
         contents = az("resource", "list", "--resource-group", group, ignore="ResourceGroupNotFound") or []
-        if foreign := _foreign(contents, run_id):
+        if unmanaged := _foreign(contents, run_id):
             raise ProvisionError(
                 f"resource group {group} holds resources without this run's tags; nothing was deleted",
-                observed=", ".join(foreign),
+                observed=", ".join(unmanaged),
                 remedy=f"move them to another group, or delete everything with `az group delete --name {group}`",
             )
         az("group", "delete", "--name", group, "--yes", ignore="ResourceGroupNotFound")
@@ -154,7 +154,7 @@ def _delete(run_id: str, az: Az) -> None:
 
 
 def _foreign(contents: list[Json], run_id: str) -> list[str]:
-    """Ids of what is neither tagged nor part of something tagged, as a VM's disk and extensions are."""
+    """Return the ids of untagged resources, except children of tagged ones such as a VM's disk and extensions."""
     tagged = tuple(f"{each['id']}/".lower() for each in contents if (each.get("tags") or {}).get(RUN_TAG) == run_id)
     return [
         each["id"]

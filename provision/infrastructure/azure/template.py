@@ -35,7 +35,7 @@ class Template:
     run: Run
 
     def render(self) -> Json:
-        """The template, without parameters or secrets."""
+        """Return the template, without parameters or secrets."""
         resources = []
         for region in self.plan.regions:
             resources += [self._security_group(region), self._network(region)]
@@ -48,17 +48,19 @@ class Template:
         }
 
     def id_of(self, kind: str, name: str) -> str:
-        """The resource id of a top-level resource."""
+        """Return the resource id of a top-level resource."""
         return f"/subscriptions/{self.settings.subscription}/resourceGroups/{self.run.name}/providers/{kind}/{name}"
 
-    def _resource(self, kind: str, name: str, region: RegionPlan, after: Iterable[str] = (), **properties: Any) -> Json:
+    def _resource(
+        self, kind: str, name: str, region: RegionPlan, depends_on: Iterable[str] = (), **properties: Any
+    ) -> Json:
         return {
             "type": kind,
             "apiVersion": COMPUTE_API if kind == VM else NETWORK_API,
             "name": name,
             "location": region.name,
             "tags": self.run.tags,
-            "dependsOn": list(after),
+            "dependsOn": list(depends_on),
             "properties": properties,
         }
 
@@ -123,17 +125,17 @@ class Template:
 
     def _peerings(self) -> Iterator[Json]:
         """One at a time, after the NICs: Azure rejects a change that references a VNet while it is being updated."""
-        after = [self.id_of(NIC, name) for region in self.plan.regions for name in planned_nodes(region)]
+        depends_on = [self.id_of(NIC, name) for region in self.plan.regions for name in planned_nodes(region)]
         for region, peer in self.plan.ordered_pairs():
             yield {
                 "type": PEERING,
                 "apiVersion": NETWORK_API,
                 "name": f"{region.name}/{peer.name}",
-                "dependsOn": after,
+                "dependsOn": depends_on,
                 "properties": {
                     "remoteVirtualNetwork": {"id": self.id_of(VNET, peer.name)},
                     "allowVirtualNetworkAccess": True,
                     "allowForwardedTraffic": True,
                 },
             }
-            after = [f"{self.id_of(VNET, region.name)}/virtualNetworkPeerings/{peer.name}"]
+            depends_on = [f"{self.id_of(VNET, region.name)}/virtualNetworkPeerings/{peer.name}"]

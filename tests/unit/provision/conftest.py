@@ -1,4 +1,4 @@
-"""An environment with one cluster, for what is taken away from it."""
+"""Fixtures for outage tests."""
 
 from contextlib import contextmanager
 from functools import partial
@@ -12,14 +12,14 @@ from lab.topology import aws_calico
 
 @pytest.fixture
 def fleet(tmp_path):
-    """One cluster, with the journal in a folder that goes."""
+    """Return a one-cluster fleet with its journal in a temporary directory."""
     handles = (ClusterHandle("us-east-1", "config", "us-east-1"),)
     return Fleet(aws_calico("unit", regions=2).plan, "lab", handles, frozenset(), state_dir=str(tmp_path))
 
 
 @pytest.fixture
 def connect(monkeypatch):
-    """Has a module of outages find a double where it connects to a cluster; gives the double back."""
+    """Return a function that patches a module's `connected` to yield an API double, and returns the double."""
 
     def connect(module, double):
         @contextmanager

@@ -1,4 +1,4 @@
-"""The add-on stage: its command lines, and what our own linter and judges say of its objects."""
+"""The add-on stage's command lines, and its manifests as checked by the linter and the judges."""
 
 from __future__ import annotations
 
@@ -49,21 +49,21 @@ def test_charts_are_pinned(recorded):
     ]
 
 
-def test_calico_objects_equal_those_of_a_mesh_that_worked(recorded):
-    """Apart from what Calico defaults, the password, and the peers of the second reflector."""
+def test_calico_objects_match_real_mesh(recorded):
+    """Ignores Calico's defaults, the password, and the peers of the second reflector."""
     real = json.loads((ROOT / "tests/cases/real_calico/objects.json").read_text())["items"]
-    ours = recorded["calico"].objects(EAST, "IPPool", "BGPPeer", "BGPConfiguration", "FelixConfiguration")
+    generated = recorded["calico"].objects(EAST, "IPPool", "BGPPeer", "BGPConfiguration", "FelixConfiguration")
     extra = [
         each["spec"].get("peerIP")
-        for each in ours
+        for each in generated
         if not any(
             all(other["spec"].get(key) == value for key, value in each["spec"].items() if key != "password")
             for other in real
             if other["kind"] == each["kind"]
         )
     ]
-    assert (len(ours), extra) == (11, ["10.1.1.11", "10.2.1.11"])
-    assert all("password" in each["spec"] for each in ours if each["kind"] == "BGPPeer")
+    assert (len(generated), extra) == (11, ["10.1.1.11", "10.2.1.11"])
+    assert all("password" in each["spec"] for each in generated if each["kind"] == "BGPPeer")
     assert recorded["calico"].values(EAST, "calico")["installation"]["calicoNetwork"]["mtu"] == 1480
 
 
@@ -123,7 +123,7 @@ def test_node_certificates_are_regional_and_come_without_other_keys(recorded):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_resuming_sends_the_same_and_no_secret_is_logged(kind, tmp_path):
+def test_resume_is_idempotent_and_logs_no_secret(kind, tmp_path):
     first, second = (Recorder(sample(kind)).install(tmp_path) for _ in range(2))
     assert set(first.calls) == set(second.calls)
     lines = "\n".join(call.line for call in first.calls).encode()
@@ -159,7 +159,7 @@ def test_native_routing_without_a_database_needs_no_helm():
         ),
     ],
 )
-def test_refusals_change_nothing(changes, existing, message, tmp_path):
+def test_failed_precondition_changes_nothing(changes, existing, message, tmp_path):
     recorder = Recorder(sample("calico", **changes), existing)
     with pytest.raises(ProvisionError, match=message):
         recorder.install(tmp_path)
@@ -178,22 +178,22 @@ def policy_world(kind, plan):
     roles, objects = [], []
     for region, (n, role) in product(plan.regions, enumerate(("database", "database", "client", ""), 1)):
         labels = plan.policy.labels(role, region.name) if role else {}
-        place = (region.pod_cidr[n], region.name, region.name, f"node-{n}", "default")
-        roles.append((model.Endpoint(f"pod-{n}", model.EndpointKind.POD, *place, labels), role))
+        location = (region.pod_cidr[n], region.name, region.name, f"node-{n}", "default")
+        roles.append((model.Endpoint(f"pod-{n}", model.EndpointKind.POD, *location, labels), role))
     for region in plan.regions:
         objects += (ApiObject(region.name, each) for each in policy.policies(plan, region))
-    for here, there in plan.ordered_pairs():
-        for role, each in network_sets.network_sets(plan, there).items():
-            nets = [f"{pod.address}/32" for pod, name in roles if (name, pod.cluster) == (role.name, there.name)]
-            objects.append(ApiObject(here.name, each | {"spec": {"nets": nets}}))
+    for local, remote in plan.ordered_pairs():
+        for role, each in network_sets.network_sets(plan, remote).items():
+            nets = [f"{pod.address}/32" for pod, name in roles if (name, pod.cluster) == (role.name, remote.name)]
+            objects.append(ApiObject(local.name, each | {"spec": {"nets": nets}}))
     engine = model.Engine("kubernetes" if kind == "native" else kind)
     return world_from(engine, objects, endpoints=tuple(pod for pod, _ in roles)), roles
 
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("same_region", [False, True])
-def test_the_policy_allows_what_is_intended(kind, same_region):
-    """And nothing else, except that NetworkPolicy cannot tell remote pods apart (docs/reference/addons.md)."""
+def test_policy_allows_exactly_intended_flows(kind, same_region):
+    """Only NetworkPolicy may allow more: it cannot distinguish remote pods (docs/reference/addons.md)."""
     allow = [
         {"from": "database", "to": "database", "ports": [26257, 8080]},
         {"from": "client", "to": "database", "ports": [26257], "same_region": same_region},
@@ -201,9 +201,9 @@ def test_the_policy_allows_what_is_intended(kind, same_region):
     plan = sample(kind, policy={"allow": allow}).plan()
     plan = replace(plan, regions=tuple(replace(region, cluster_name=None) for region in plan.regions))
     world, roles = policy_world(kind, plan)
-    beyond = remainder(plan, world, [pod for pod, role in roles if role == "database"], frozenset())
-    assert not beyond.unknown
-    assert bool(beyond.excess) == (kind == "native")
+    unintended = remainder(plan, world, [pod for pod, role in roles if role == "database"], frozenset())
+    assert not unintended.unknown
+    assert bool(unintended.excess) == (kind == "native")
     evaluator = Evaluator(world)
     for (source, a), (target, b), port in product(roles, roles, (26257, 8080, 26258)):
         if source is not target and "database" in (a, b):

@@ -59,7 +59,7 @@ def test_k3s_nodes_start_in_order_without_flannel(calls, tmp_path, roles):
         assert joining == ([None, "https://10.0.1.10:6443", "join-token"] if index else [True, None, None])
 
 
-def test_the_kubeconfig_is_private_and_takes_only_credentials_from_the_host(calls, tmp_path):
+def test_kubeconfig_is_private_and_sanitized(calls, tmp_path):
     file = bootstrap([K3S], tmp_path, NoProgress())["east"]
 
     assert file.stat().st_mode & 0o777 == 0o600
@@ -83,7 +83,7 @@ def test_no_host_is_changed_if_one_fails_its_check(calls, tmp_path):
         ({"dns_address": IPv4Address("10.43.0.53")}, "tenth address"),
     ],
 )
-def test_an_invalid_cluster_is_refused_before_any_connection(calls, tmp_path, change, message):
+def test_rejects_invalid_cluster_before_connecting(calls, tmp_path, change, message):
     with pytest.raises(ProvisionError, match=message):
         bootstrap([replace(CLUSTER, **change)], tmp_path, NoProgress())
     assert not calls
@@ -101,7 +101,7 @@ def test_a_machine_image_extends_the_kubeadm_configuration():
     ("pinned", "status", "message"),
     [("own", 0, None), ("own", 1, "as root"), ("other", 0, "host key"), (None, 0, "host key")],
 )
-def test_a_login_needs_the_right_host_key_and_sudo(tmp_path, pinned, status, message):
+def test_login_requires_host_key_and_sudo(tmp_path, pinned, status, message):
     keys = {name: asyncssh.generate_private_key("ssh-ed25519") for name in ("own", "other", "client")}
     public = {name: key.export_public_key().decode() for name, key in keys.items()}
     (tmp_path / "id").touch(mode=0o600)
@@ -133,7 +133,7 @@ def test_a_login_needs_the_right_host_key_and_sudo(tmp_path, pinned, status, mes
 
 
 @pytest.mark.parametrize(("served", "installed"), [("binary", True), ("truncated", False)])
-def test_a_download_is_installed_only_with_the_published_checksum(tmp_path, served, installed):
+def test_download_verifies_checksum(tmp_path, served, installed):
     script = f"""
         . {SCRIPTS}/host.sh
         need() {{ :; }}
@@ -143,9 +143,9 @@ def test_a_download_is_installed_only_with_the_published_checksum(tmp_path, serv
         }}
         download url sums kubelet
     """
-    done = subprocess.run(["bash", "-c", script], cwd=tmp_path, capture_output=True)
+    result = subprocess.run(["bash", "-c", script], cwd=tmp_path, capture_output=True)
 
-    assert (done.returncode == 0, (tmp_path / "kubelet").exists()) == (installed, installed)
+    assert (result.returncode == 0, (tmp_path / "kubelet").exists()) == (installed, installed)
 
 
 def on_host(root, files, commands):
@@ -162,9 +162,9 @@ def on_host(root, files, commands):
 
 
 @pytest.mark.parametrize("file", ["etcd/member/snap/db", "etcd/default/member/snap/db", "k0s/pki", "rancher/k3s", "x"])
-def test_a_host_with_the_data_of_another_cluster_is_refused(tmp_path, file):
-    done = on_host(tmp_path, [f"var/lib/{file}"], "check")
-    assert (done.returncode, "did not create" in done.stdout) == ((0, False) if file == "x" else (1, True))
+def test_rejects_host_with_other_cluster_data(tmp_path, file):
+    result = on_host(tmp_path, [f"var/lib/{file}"], "check")
+    assert (result.returncode, "did not create" in result.stdout) == ((0, False) if file == "x" else (1, True))
 
 
 @pytest.mark.parametrize("uninstall", ["k3s-uninstall.sh", "k3s-agent-uninstall.sh"])
@@ -175,10 +175,10 @@ def test_release_removes_cilium_and_then_a_k3s_server_or_agent(tmp_path, uninsta
         iptables-restore() {{ cat; }}
         release
     """
-    done = on_host(tmp_path, [f"var/lib/meshproof/{n}" for n in ("owner", "identity", "k3s-install.sh")], commands)
+    result = on_host(tmp_path, [f"var/lib/meshproof/{n}" for n in ("owner", "identity", "k3s-install.sh")], commands)
 
-    assert done.stdout.startswith("-A INPUT -j firewall\n")
-    assert done.stdout.endswith("ip link delete cilium_host\nuninstalled\n")
+    assert result.stdout.startswith("-A INPUT -j firewall\n")
+    assert result.stdout.endswith("ip link delete cilium_host\nuninstalled\n")
     assert not (tmp_path / "var/lib/meshproof").exists()
 
 

@@ -1,4 +1,4 @@
-"""Nodes are reached by an ssh that verifies every host on the way and asks nobody, by what ssh itself makes of it."""
+"""The ssh command lines, as parsed by `ssh -G`."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ needs_ssh = pytest.mark.skipif(shutil.which("ssh") is None, reason="no ssh on th
 
 
 def understood(command: tuple[str, ...]) -> dict[str, str]:
-    """What ssh makes of its arguments: every setting that would be in force. Nothing is connected to."""
-    done = subprocess.run([command[0], "-G", *command[1:]], capture_output=True, text=True, check=True)
-    return dict(line.partition(" ")[::2] for line in done.stdout.splitlines())
+    """Return the effective ssh configuration without connecting."""
+    result = subprocess.run([command[0], "-G", *command[1:]], capture_output=True, text=True, check=True)
+    return dict(line.partition(" ")[::2] for line in result.stdout.splitlines())
 
 
 def settings(**ssh: object) -> Ssh:
@@ -28,37 +28,37 @@ def settings(**ssh: object) -> Ssh:
 
 
 @needs_ssh
-def test_hosts_are_verified_and_nobody_is_asked() -> None:
-    told = understood(node_command(settings(known_hosts=Path("/keys/known hosts 100%"), port=2222), NODE))
-    assert told["stricthostkeychecking"] == "true"
-    assert told["batchmode"] == "yes"
-    assert told["forwardagent"] == "no"
-    assert told["userknownhostsfile"] in (
+def test_strict_and_non_interactive() -> None:
+    config = understood(node_command(settings(known_hosts=Path("/keys/known hosts 100%"), port=2222), NODE))
+    assert config["stricthostkeychecking"] == "true"
+    assert config["batchmode"] == "yes"
+    assert config["forwardagent"] == "no"
+    assert config["userknownhostsfile"] in (
         "/keys/known hosts 100%",
         '"/keys/known hosts 100%"',
         "/keys/known hosts 100%%",
     )
-    assert (told["user"], told["hostname"], told["port"]) == ("ubuntu", "10.0.1.7", "2222")
+    assert (config["user"], config["hostname"], config["port"]) == ("ubuntu", "10.0.1.7", "2222")
 
 
 @needs_ssh
-def test_only_the_key_that_is_named_is_offered() -> None:
-    told = understood(node_command(settings(identity_file=Path("/keys/mesh")), NODE))
-    assert (told["identityfile"], told["identitiesonly"]) == ("/keys/mesh", "yes")
+def test_offers_only_configured_key() -> None:
+    config = understood(node_command(settings(identity_file=Path("/keys/mesh")), NODE))
+    assert (config["identityfile"], config["identitiesonly"]) == ("/keys/mesh", "yes")
 
 
 @needs_ssh
-def test_the_host_on_the_way_is_verified_too() -> None:
+def test_verifies_jump_host() -> None:
     command = node_command(settings(known_hosts=Path("/keys/100%"), jump="me@bastion.example:2022"), NODE)
     proxy = understood(command)["proxycommand"]
-    # ssh puts the node's address in place of %h and %p, and a percent sign in place of two.
+    # Expand the tokens as ssh does.
     words = shlex.split(proxy.replace("%h", str(NODE)).replace("%p", "22").replace("%%", "%"))
     assert words[-1] == "me@bastion.example"
     assert words[words.index("-W") + 1] == "[10.0.1.7]:22"
-    told = understood(tuple(words))
-    assert (told["stricthostkeychecking"], told["batchmode"], told["port"]) == ("true", "yes", "2022")
+    config = understood(tuple(words))
+    assert (config["stricthostkeychecking"], config["batchmode"], config["port"]) == ("true", "yes", "2022")
 
 
-def test_administrators_become_root() -> None:
+def test_non_root_user_uses_sudo() -> None:
     assert node_command(settings(user="ubuntu"), NODE)[-4:] == ("ubuntu@10.0.1.7", "sudo", "-n", "--")
     assert node_command(settings(user="root"), NODE)[-1] == "root@10.0.1.7"

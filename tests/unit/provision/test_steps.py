@@ -20,7 +20,7 @@ def test_scopes_run_concurrently_and_results_keep_their_order(runner):
     assert runner.run(steps) == list("abba")
 
 
-def test_a_failure_names_the_step_shows_the_end_of_its_log_and_skips_only_its_scope(runner):
+def test_failure_shows_log_tail_and_skips_only_its_scope(runner):
     ran = []
     failing = Step("install", "a", lambda step: step.run(["sh", "-c", "seq 100; exit 7"], stdin="secret"))
     with pytest.raises(StepError) as caught:

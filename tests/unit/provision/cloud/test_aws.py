@@ -1,4 +1,4 @@
-"""AWS is asked for its networks: by boto3 itself, of a server on the loopback that plays EC2."""
+"""Query VPC facts with boto3 against a moto server on loopback."""
 
 from __future__ import annotations
 
@@ -32,25 +32,25 @@ OPERATOR = "198.51.100.20/32"
 
 @pytest.fixture(scope="module")
 def server():
-    """EC2 as moto plays it."""
-    playing = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
-    playing.start()
-    yield "http://{}:{}".format(*playing.get_host_and_port())
-    playing.stop()
+    """Serve moto and yield its URL."""
+    moto = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
+    moto.start()
+    yield "http://{}:{}".format(*moto.get_host_and_port())
+    moto.stop()
 
 
 @pytest.fixture
 def aws(server, monkeypatch, tmp_path):
-    """A client for each region. Nothing that boto3 does gets anywhere else; no credentials of this machine are read."""
+    """Return a client per region, isolated from real AWS endpoints and local credentials."""
     _tell(server, "reset")
     for name in ("AWS_PROFILE", "AWS_SESSION_TOKEN"):
         monkeypatch.delenv(name, raising=False)
-    nothing = str(tmp_path / "nothing")
+    missing_file = str(tmp_path / "nothing")
     for name, value in {
         "AWS_ENDPOINT_URL": server,
         "AWS_EC2_METADATA_DISABLED": "true",
-        "AWS_CONFIG_FILE": nothing,
-        "AWS_SHARED_CREDENTIALS_FILE": nothing,
+        "AWS_CONFIG_FILE": missing_file,
+        "AWS_SHARED_CREDENTIALS_FILE": missing_file,
         "AWS_ACCESS_KEY_ID": "testing",
         "AWS_SECRET_ACCESS_KEY": "testing",
     }.items():
@@ -60,14 +60,14 @@ def aws(server, monkeypatch, tmp_path):
 
 @pytest.fixture
 def mesh(aws):
-    """The lab's mesh, made in AWS as a person would; what each region's peering route is in."""
+    """Create the lab's topology in moto; return the route table id by region."""
     vpcs = {
         region.name: aws[region.name].create_vpc(CidrBlock=str(region.plan.network))["Vpc"]["VpcId"]
         for region in LAB.regions
     }
     east, west = NAMES
-    asked = aws[east].create_vpc_peering_connection(VpcId=vpcs[east], PeerVpcId=vpcs[west], PeerRegion=west)
-    peering = asked["VpcPeeringConnection"]["VpcPeeringConnectionId"]
+    response = aws[east].create_vpc_peering_connection(VpcId=vpcs[east], PeerVpcId=vpcs[west], PeerRegion=west)
+    peering = response["VpcPeeringConnection"]["VpcPeeringConnectionId"]
     aws[west].accept_vpc_peering_connection(VpcPeeringConnectionId=peering)
     tables = {}
     for region, other in (LAB.regions, LAB.regions[::-1]):
@@ -85,18 +85,18 @@ def _make_region(ec2, region, other, vpc, peering):
     ec2.create_route(RouteTableId=table, DestinationCidrBlock="0.0.0.0/0", GatewayId=gateway)
     ec2.create_route(RouteTableId=table, DestinationCidrBlock=str(other.plan.network), VpcPeeringConnectionId=peering)
     group = ec2.create_security_group(GroupName="mesh", Description="nodes", VpcId=vpc)["GroupId"]
-    everybody, there = [region.plan.node_cidr, other.plan.node_cidr], [other.plan.node_cidr]
+    all_nodes, remote_nodes = [region.plan.node_cidr, other.plan.node_cidr], [other.plan.node_cidr]
     for protocol, first, last, sources in (
         ("-1", -1, -1, [region.plan.node_cidr]),
         ("tcp", 22, 22, [OPERATOR]),
-        ("tcp", 6443, 6443, [OPERATOR, *there]),
-        ("tcp", 179, 179, there),
-        ("udp", 4789, 4789, there),
-        ("icmp", 8, -1, everybody),
-        ("icmp", 3, 4, everybody),
+        ("tcp", 6443, 6443, [OPERATOR, *remote_nodes]),
+        ("tcp", 179, 179, remote_nodes),
+        ("udp", 4789, 4789, remote_nodes),
+        ("icmp", 8, -1, all_nodes),
+        ("icmp", 3, 4, all_nodes),
     ):
-        ranges = [{"CidrIp": str(source)} for source in sources]
-        rule = {"IpProtocol": protocol, "FromPort": first, "ToPort": last, "IpRanges": ranges}
+        ip_ranges = [{"CidrIp": str(source)} for source in sources]
+        rule = {"IpProtocol": protocol, "FromPort": first, "ToPort": last, "IpRanges": ip_ranges}
         ec2.authorize_security_group_ingress(GroupId=group, IpPermissions=[rule])
     for node in region.nodes:
         ec2.run_instances(
@@ -115,18 +115,18 @@ def judged(networks):
     return replace(world_of(LAB), networks=networks)
 
 
-def test_a_good_mesh_is_met(mesh):
-    found = judged(networks_of(LAB.plan.regions, ask_aws(NAMES)))
-    assert {verdict.outcome for verdict in verdicts(found).values()} == {Outcome.MET}
+def test_healthy_mesh_is_met(mesh):
+    facts = judged(networks_of(LAB.plan.regions, ask_aws(NAMES)))
+    assert {verdict.outcome for verdict in verdicts(facts).values()} == {Outcome.MET}
 
 
-def test_a_run_asks_anew_and_finds_what_is_gone_since(mesh, aws):
+def test_detects_deleted_route(mesh, aws):
     east = NAMES[0]
     aws[east].delete_route(RouteTableId=mesh[east], DestinationCidrBlock=str(LAB.regions[1].plan.network))
     assert violated(judged(AttachProvider().networks(FLEET))) == {"NET-UNDR-004"}
 
 
-def test_the_file_for_those_who_cannot_ask_from_where_they_run(mesh, tmp_path, capsys):
+def test_cloud_facts_command_matches_live_query(mesh, tmp_path, capsys):
     environment = tmp_path / "prod.yaml"
     environment.write_text(Environment.from_plan(LAB.plan, provider=AttachSettings()).to_yaml())
     assert main(["cloud-facts", str(environment)]) == 0
@@ -134,24 +134,23 @@ def test_the_file_for_those_who_cannot_ask_from_where_they_run(mesh, tmp_path, c
     assert read_cloud_file(tmp_path / "cloud.json", NAMES) == networks_of(LAB.plan.regions, ask_aws(NAMES))
 
 
-def test_missing_credentials_are_told(aws, monkeypatch):
+def test_reports_missing_credentials(aws, monkeypatch):
     monkeypatch.delenv("AWS_ACCESS_KEY_ID")
     monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
-    with pytest.raises(ProvisionError, match="there are no credentials for AWS"):
+    with pytest.raises(ProvisionError, match="no AWS credentials found"):
         ask_aws(NAMES)
 
 
-def test_credentials_that_do_not_suffice_leave_all_that_rests_on_the_cloud_open(aws, server):
-    """moto knows nobody by the test's key, and can be told to mind."""
+def test_auth_failure_yields_gap_per_region(aws, server):
+    """With authentication enabled, moto rejects the test's access key."""
     _tell(server, "reset-auth", "0")
     try:
-        found = AttachProvider().networks(FLEET)
+        facts = AttachProvider().networks(FLEET)
     finally:
         _tell(server, "reset-auth", "1000000")
-    assert [gap.region for gap in found.gaps] == NAMES
-    assert all("AWS refuses DescribeVpcs" in gap.error and "AuthFailure" in gap.error for gap in found.gaps)
+    assert [gap.region for gap in facts.gaps] == NAMES
+    assert all("AWS rejected DescribeVpcs" in gap.error and "AuthFailure" in gap.error for gap in facts.gaps)
 
 
-def _tell(server, what, more=""):
-    """Give an order to moto itself."""
-    urlopen(Request(f"{server}/moto-api/{what}", more.encode(), {"Content-Type": "text/plain"})).close()
+def _tell(server, endpoint, body=""):
+    urlopen(Request(f"{server}/moto-api/{endpoint}", body.encode(), {"Content-Type": "text/plain"})).close()

@@ -1,4 +1,4 @@
-"""What `aws ec2 describe-...` answers becomes a file of cloud facts, and is judged like any other."""
+"""Convert saved `aws ec2 describe-...` output to cloud facts and judge them."""
 
 from __future__ import annotations
 
@@ -50,9 +50,9 @@ def machine(node, region):
 
 
 def answers(region, other):
-    """A region as the mesh needs it: its nodes know each other by their group, and the other region by its subnet."""
+    """Build a healthy region that allows local nodes by security group and remote nodes by CIDR."""
     vpc, group = f"vpc-{region.name}", f"sg-{region.name}"
-    there = [other.plan.node_cidr]
+    remote_nodes = [other.plan.node_cidr]
     info = [
         {"VpcId": f"vpc-{each.name}", "CidrBlock": str(each.plan.network), "Region": each.name, **OWNER}
         for each in LAB.regions
@@ -109,11 +109,11 @@ def answers(region, other):
                 "IpPermissions": [
                     allowed("-1", group=group),
                     allowed("tcp", 22, cidrs=[OPERATOR]),
-                    allowed("tcp", 6443, cidrs=[OPERATOR, *there]),
-                    allowed("tcp", 179, cidrs=there),
-                    allowed("udp", 4789, cidrs=there),
-                    allowed("icmp", 8, -1, cidrs=there),
-                    allowed("icmp", 3, 4, cidrs=there),
+                    allowed("tcp", 6443, cidrs=[OPERATOR, *remote_nodes]),
+                    allowed("tcp", 179, cidrs=remote_nodes),
+                    allowed("udp", 4789, cidrs=remote_nodes),
+                    allowed("icmp", 8, -1, cidrs=remote_nodes),
+                    allowed("icmp", 3, 4, cidrs=remote_nodes),
                 ],
             }
         ],
@@ -122,111 +122,111 @@ def answers(region, other):
 
 
 @pytest.fixture
-def answered():
-    """What AWS has answered, by region."""
+def responses():
+    """Return the EC2 responses by region."""
     return {"us-east-1": answers(EAST, WEST), "us-east-2": answers(WEST, EAST)}
 
 
 @pytest.fixture
-def told(tmp_path, capsys):
-    """Runs the command as the documentation says; its exit code, its output and what it says of mistakes."""
+def run_cli(tmp_path, capsys):
+    """Return a function that runs `meshproof cloud-facts` and returns (exit code, stdout, stderr)."""
     environment = tmp_path / "prod.yaml"
     environment.write_text(Environment.from_plan(LAB.plan, provider=AttachSettings()).to_yaml())
 
-    def run(answered):
-        given = []
-        for region, lists in answered.items():
+    def run(responses):
+        arguments = []
+        for region, resources in responses.items():
             path = tmp_path / f"{region}.json"
-            path.write_text("\n".join(json.dumps({name: items}) for name, items in lists.items()))
-            given.append(f"{region}={path}")
-        code = main(["cloud-facts", str(environment), *given])
+            path.write_text("\n".join(json.dumps({name: items}) for name, items in resources.items()))
+            arguments.append(f"{region}={path}")
+        code = main(["cloud-facts", str(environment), *arguments])
         return code, *capsys.readouterr()
 
     return run
 
 
 @pytest.fixture
-def judged(told, tmp_path):
-    def judge(answered):
-        code, out, err = told(answered)
+def load_world(run_cli, tmp_path):
+    def load(responses):
+        code, out, err = run_cli(responses)
         assert (code, err) == (0, "")
         path = tmp_path / "cloud.json"
         path.write_text(out)
         return replace(world_of(LAB), networks=read_cloud_file(path, [region.name for region in LAB.regions]))
 
-    return judge
+    return load
 
 
-def test_a_mesh_that_is_as_it_should_be_is_met(judged, answered):
-    assert {verdict.outcome for verdict in verdicts(judged(answered)).values()} == {Outcome.MET}
+def test_healthy_mesh_is_met(load_world, responses):
+    assert {verdict.outcome for verdict in verdicts(load_world(responses)).values()} == {Outcome.MET}
 
 
-def test_a_route_that_lost_its_peering_is_found(judged, answered):
-    answered["us-east-1"]["RouteTables"][0]["Routes"][-1]["State"] = "blackhole"
-    assert violated(judged(answered)) == {"NET-UNDR-004"}
+def test_detects_blackhole_route(load_world, responses):
+    responses["us-east-1"]["RouteTables"][0]["Routes"][-1]["State"] = "blackhole"
+    assert violated(load_world(responses)) == {"NET-UNDR-004"}
 
 
-def test_a_subnet_without_a_table_of_its_own_uses_the_main_one(judged, answered):
-    answered["us-east-1"]["RouteTables"][0]["Associations"] = []
-    assert violated(judged(answered)) == {"NET-UNDR-002", "NET-UNDR-004"}
+def test_unassociated_subnet_uses_main_table(load_world, responses):
+    responses["us-east-1"]["RouteTables"][0]["Associations"] = []
+    assert violated(load_world(responses)) == {"NET-UNDR-002", "NET-UNDR-004"}
 
 
-def test_a_peering_that_nobody_accepted_is_found_at_both_ends(judged, answered):
-    for lists in answered.values():
-        peering = lists["VpcPeeringConnections"][0]
+def test_detects_pending_peering_on_both_sides(load_world, responses):
+    for resources in responses.values():
+        peering = resources["VpcPeeringConnections"][0]
         peering["Status"]["Code"] = "pending-acceptance"
         del peering["AccepterVpcInfo"]["CidrBlock"]
-    world = judged(answered)
+    world = load_world(responses)
     assert violated(world) == {"NET-UNDR-003"}
     assert len(verdicts(world)["NET-UNDR-003"].findings) == 2
 
 
-def test_a_port_that_is_open_to_the_world_is_found(judged, answered):
-    permissions = answered["us-east-2"]["SecurityGroups"][0]["IpPermissions"]
+def test_detects_port_open_to_internet(load_world, responses):
+    permissions = responses["us-east-2"]["SecurityGroups"][0]["IpPermissions"]
     permissions.append(allowed("tcp", 0, 65535, cidrs=["0.0.0.0/0"]))
-    assert violated(judged(answered)) == {"NET-UNDR-014", "NET-UNDR-015"}
+    assert violated(load_world(responses)) == {"NET-UNDR-014", "NET-UNDR-015"}
 
 
-def test_a_node_without_the_group_that_others_know_each_other_by_is_found(judged, answered):
-    lists = answered["us-east-1"]
-    lists["SecurityGroups"].append(lists["SecurityGroups"][0] | {"GroupId": "sg-else", "GroupName": "else"})
-    lists["Reservations"][0]["Instances"][1]["SecurityGroups"] = [{"GroupId": "sg-else", "GroupName": "else"}]
-    assert "NET-UNDR-018" in violated(judged(answered))
+def test_detects_node_outside_referenced_group(load_world, responses):
+    resources = responses["us-east-1"]
+    resources["SecurityGroups"].append(resources["SecurityGroups"][0] | {"GroupId": "sg-else", "GroupName": "else"})
+    resources["Reservations"][0]["Instances"][1]["SecurityGroups"] = [{"GroupId": "sg-else", "GroupName": "else"}]
+    assert "NET-UNDR-018" in violated(load_world(responses))
 
 
-def test_a_prefix_list_leaves_open_what_rests_on_its_group(judged, answered):
-    answered["us-east-1"]["SecurityGroups"][0]["IpPermissions"].append(allowed("tcp", 443, prefixes="pl-1"))
-    found = verdicts(judged(answered))
-    assert found["NET-UNDR-014"].outcome is Outcome.INCONCLUSIVE
-    assert found["NET-UNDR-004"].outcome is Outcome.MET
+def test_prefix_list_makes_group_checks_inconclusive(load_world, responses):
+    responses["us-east-1"]["SecurityGroups"][0]["IpPermissions"].append(allowed("tcp", 443, prefixes="pl-1"))
+    results = verdicts(load_world(responses))
+    assert results["NET-UNDR-014"].outcome is Outcome.INCONCLUSIVE
+    assert results["NET-UNDR-004"].outcome is Outcome.MET
 
 
-def test_machines_that_are_no_nodes_are_left_out(judged, answered):
-    stopped = answered["us-east-1"]["Reservations"][0]["Instances"][0] | {"State": {"Code": 80, "Name": "stopped"}}
+def test_ignores_non_node_instances(load_world, responses):
+    stopped = responses["us-east-1"]["Reservations"][0]["Instances"][0] | {"State": {"Code": 80, "Name": "stopped"}}
     elsewhere = stopped | {"State": {"Code": 16, "Name": "running"}, "PrivateIpAddress": "10.0.9.9"}
-    answered["us-east-1"]["Reservations"].append({"ReservationId": "r-2", "Instances": [stopped, elsewhere]})
-    assert len(judged(answered).networks.instances) == 4
+    responses["us-east-1"]["Reservations"].append({"ReservationId": "r-2", "Instances": [stopped, elsewhere]})
+    assert len(load_world(responses).networks.instances) == 4
 
 
 @pytest.mark.parametrize(
-    ("spoil", "said"),
+    ("corrupt", "message"),
     [
-        (lambda all_: all_["us-east-1"].pop("SecurityGroups"), "add what `aws ec2 describe-security-groups` writes"),
+        (lambda all_: all_["us-east-1"].pop("SecurityGroups"), "the output of `aws ec2 describe-security-groups`"),
         (lambda all_: all_.pop("us-east-2"), "us-east-2: the list Vpcs is missing"),
-        (lambda all_: all_["us-east-1"]["Vpcs"].pop(), "expected  one that holds the node subnet 10.0.1.0/24"),
+        (lambda all_: all_["us-east-1"]["Vpcs"].pop(), "expected  a VPC that contains the node subnet 10.0.1.0/24"),
         (lambda all_: all_.update({"us-east1": {}}), "us-east-1? (one of us-east-1, us-east-2)"),
-        (lambda all_: all_["us-east-1"]["Subnets"][1].pop("CidrBlock"), "cannot be understood: KeyError('CidrBlock')"),
+        (lambda all_: all_["us-east-1"]["Subnets"][1].pop("CidrBlock"), "AWS response: KeyError('CidrBlock')"),
     ],
 )
-def test_mistakes_are_told_without_a_traceback(told, answered, spoil, said):
-    spoil(answered)
-    code, out, err = told(answered)
+def test_reports_invalid_responses(run_cli, responses, corrupt, message):
+    corrupt(responses)
+    code, out, err = run_cli(responses)
     assert (code, out) == (4, "")
-    assert said in err
+    assert message in err
 
 
-def test_a_file_that_is_not_json_is_told(tmp_path, told, answered, capsys):
-    told(answered)
+def test_reports_invalid_file_arguments(tmp_path, run_cli, responses, capsys):
+    run_cli(responses)
     (tmp_path / "us-east-1.json").write_text("---\nVpcs:\n")
     assert main(["cloud-facts", str(tmp_path / "prod.yaml"), f"us-east-1={tmp_path / 'us-east-1.json'}"]) == 4
     assert "--output json" in capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""Azure is asked for its networks by `az`: here a program that answers as the real one does, for the lab's mesh."""
+"""Query and judge VNet facts with a fake `az` that serves the lab's topology."""
 
 from __future__ import annotations
 
@@ -35,9 +35,9 @@ import json, pathlib, subprocess, sys
 
 folder = pathlib.Path(__file__).parent
 match sys.argv[1:]:
-    case [*_] if (folder / "refusal").exists():
-        sys.exit((folder / "refusal").read_text())
-    case [*_] if (folder / "silence").exists():
+    case [*_] if (folder / "error").exists():
+        sys.exit((folder / "error").read_text())
+    case [*_] if (folder / "hang").exists():
         subprocess.run(["sleep", "300"])
     case ["network", "vnet" | "nsg" | "nic" | "public-ip" as kind, "list", "--output", "json", "--only-show-errors"]:
         print((folder / kind).read_text())
@@ -53,7 +53,7 @@ def reference(kind, name):
     return {"id": f"{NETWORK}/{kind}/{name}", "resourceGroup": "mesh"}
 
 
-def rule(name, priority, access="Allow", *, protocol="*", source="*", ports="*", **more):
+def rule(name, priority, access="Allow", *, protocol="*", source="*", ports="*", **overrides):
     return {
         "name": name,
         "priority": priority,
@@ -68,7 +68,7 @@ def rule(name, priority, access="Allow", *, protocol="*", source="*", ports="*",
         "destinationAddressPrefixes": [],
         "destinationPortRange": ports,
         "destinationPortRanges": [],
-        **more,
+        **overrides,
     }
 
 
@@ -145,7 +145,7 @@ def interface(node):
 
 
 class Azure(dict):
-    """What Azure has, by kind."""
+    """The subscription's resources, by kind."""
 
     def vnet(self, region):
         return self["vnet"][NAMES.index(region)]
@@ -165,7 +165,7 @@ class Azure(dict):
 
 
 @pytest.fixture
-def there():
+def resources():
     """The lab's mesh in Azure."""
     return Azure(
         {
@@ -191,7 +191,7 @@ def there():
 
 @pytest.fixture
 def az(tmp_path, monkeypatch):
-    """The folder of the program, which is all that can be found by name beside the system's."""
+    """Put the fake az first on a minimal PATH and return its directory."""
     folder = tmp_path / "bin"
     folder.mkdir()
     (folder / "az").write_text(AZ)
@@ -201,15 +201,15 @@ def az(tmp_path, monkeypatch):
 
 
 @pytest.fixture
-def judged(az, there):
-    """What a run finds when it asks now."""
+def load_world(az, resources):
+    """Return a function that queries the fake az and builds the judges' input."""
 
-    def judge():
-        for kind, items in there.items():
+    def load():
+        for kind, items in resources.items():
             (az / kind).write_text(json.dumps(items))
         return replace(world_of(LAB), networks=AttachProvider().networks(FLEET))
 
-    return judge
+    return load
 
 
 def outcomes(world):
@@ -220,73 +220,73 @@ def open_requirements(world):
     return {name for name, outcome in outcomes(world).items() if outcome is Outcome.INCONCLUSIVE}
 
 
-def test_a_good_mesh_is_met(judged):
-    assert set(outcomes(judged()).values()) == {Outcome.MET}
+def test_healthy_mesh_is_met(load_world):
+    assert set(outcomes(load_world()).values()) == {Outcome.MET}
 
 
-def test_regions_are_known_by_their_ranges_whatever_they_are_called(judged, there):
-    for network in there["vnet"]:
+def test_matches_vnets_by_cidr(load_world, resources):
+    for network in resources["vnet"]:
         network["location"] = "swedencentral"
-    assert set(outcomes(judged()).values()) == {Outcome.MET}
+    assert set(outcomes(load_world()).values()) == {Outcome.MET}
 
 
-def test_a_network_elsewhere_with_the_same_range_is_another_environments(judged, there):
-    there["vnet"].append(vnet(LAB.regions[0]) | reference("virtualNetworks", "trial") | {"location": "uksouth"})
-    assert set(outcomes(judged()).values()) == {Outcome.MET}
+def test_ignores_same_cidr_in_other_location(load_world, resources):
+    resources["vnet"].append(vnet(LAB.regions[0]) | reference("virtualNetworks", "trial") | {"location": "uksouth"})
+    assert set(outcomes(load_world()).values()) == {Outcome.MET}
 
 
-def test_a_missing_peering_is_found_and_nothing_is_blamed_for_it_but_its_routes(judged, there):
+def test_missing_peering_violates_only_peering_and_routes(load_world, resources):
     for region, other in ((EAST, WEST), (WEST, EAST)):
-        peerings = there.vnet(region)["virtualNetworkPeerings"]
+        peerings = resources.vnet(region)["virtualNetworkPeerings"]
         peerings[:] = [peering for peering in peerings if peering["name"] != f"{region}-{other}-peer"]
-    assert violated(judged()) == {"NET-UNDR-003", "NET-UNDR-004"}
+    assert violated(load_world()) == {"NET-UNDR-003", "NET-UNDR-004"}
 
 
-def test_a_peering_that_lets_nothing_forwarded_in_is_found(judged, there):
-    there.vnet(EAST)["virtualNetworkPeerings"][0]["allowForwardedTraffic"] = False
-    assert violated(judged()) == {"NET-UNDR-005"}
+def test_detects_forwarded_traffic_disabled(load_world, resources):
+    resources.vnet(EAST)["virtualNetworkPeerings"][0]["allowForwardedTraffic"] = False
+    assert violated(load_world()) == {"NET-UNDR-005"}
 
 
-def test_a_port_that_is_not_let_in_is_found(judged, there):
-    there.rules(EAST).append(rule("NoVXLAN", 400, "Deny", protocol="Udp", source="VirtualNetwork", ports="8472"))
-    assert violated(judged()) == {"NET-UNDR-010"}
+def test_detects_denied_tunnel_port(load_world, resources):
+    resources.rules(EAST).append(rule("NoVXLAN", 400, "Deny", protocol="Udp", source="VirtualNetwork", ports="8472"))
+    assert violated(load_world()) == {"NET-UNDR-010"}
 
 
-def test_a_port_that_is_open_to_the_world_is_found(judged, there):
-    there.rules(EAST).append(rule("etcd", 400, protocol="Tcp", source="Internet", ports=None))
-    there.rules(EAST)[-1]["destinationPortRanges"] = ["80", "2379-2380"]
-    assert violated(judged()) == {"NET-UNDR-013", "NET-UNDR-014"}
+def test_detects_port_open_to_internet(load_world, resources):
+    resources.rules(EAST).append(rule("etcd", 400, protocol="Tcp", source="Internet", ports=None))
+    resources.rules(EAST)[-1]["destinationPortRanges"] = ["80", "2379-2380"]
+    assert violated(load_world()) == {"NET-UNDR-013", "NET-UNDR-014"}
 
 
-def test_what_is_kept_from_the_internet_is_not_kept_from_the_regions(judged, there):
-    there.rules(EAST).append(rule("NoInternet", 4096, "Deny", source="Internet"))
-    assert set(outcomes(judged()).values()) == {Outcome.MET}
+def test_internet_tag_excludes_regions(load_world, resources):
+    resources.rules(EAST).append(rule("NoInternet", 4096, "Deny", source="Internet"))
+    assert set(outcomes(load_world()).values()) == {Outcome.MET}
 
 
-def test_the_groups_of_subnet_and_interface_must_both_let_in(judged, there):
-    there["nsg"].append(group("one-more"))
-    there.interfaces(EAST)[0]["networkSecurityGroup"] = reference("networkSecurityGroups", "one-more")
-    assert violated(judged()) == {"NET-UNDR-013"}
+def test_subnet_and_nic_nsgs_must_both_allow(load_world, resources):
+    resources["nsg"].append(group("one-more"))
+    resources.interfaces(EAST)[0]["networkSecurityGroup"] = reference("networkSecurityGroups", "one-more")
+    assert violated(load_world()) == {"NET-UNDR-013"}
 
 
-def test_an_application_security_group_stands_for_its_machines(judged, there):
+def test_resolves_application_security_group(load_world, resources):
     web = reference("applicationSecurityGroups", "web")
     denied = rule("NoKubelet", 400, "Deny", protocol="Tcp", source=None, ports="10250")
-    there.rules(EAST).append(denied | {"sourceApplicationSecurityGroups": [web]})
-    assert violated(judged()) == set()
-    there.interfaces(EAST)[0]["ipConfigurations"][0]["applicationSecurityGroups"] = [web]
-    assert violated(judged()) == {"NET-UNDR-018"}
+    resources.rules(EAST).append(denied | {"sourceApplicationSecurityGroups": [web]})
+    assert violated(load_world()) == set()
+    resources.interfaces(EAST)[0]["ipConfigurations"][0]["applicationSecurityGroups"] = [web]
+    assert violated(load_world()) == {"NET-UNDR-018"}
 
 
-def test_a_default_route_to_an_appliance_opens_the_virtual_network_to_everybody(judged, there):
-    there.route(EAST, "0.0.0.0/0", "VirtualAppliance", "10.1.1.9")
-    assert violated(judged()) == {"NET-UNDR-002", "NET-UNDR-014", "NET-UNDR-015"}
+def test_default_route_to_appliance_widens_virtual_network_tag(load_world, resources):
+    resources.route(EAST, "0.0.0.0/0", "VirtualAppliance", "10.1.1.9")
+    assert violated(load_world()) == {"NET-UNDR-002", "NET-UNDR-014", "NET-UNDR-015"}
 
 
-def test_a_route_that_overrules_the_peering_is_found(judged, there):
-    there.route(EAST, str(LAB.region(WEST).plan.network), "None")
-    there.route(NORTH, "AzureCloud", "Internet")
-    assert violated(judged()) == {"NET-UNDR-004"}
+def test_detects_route_overriding_peering(load_world, resources):
+    resources.route(EAST, str(LAB.region(WEST).plan.network), "None")
+    resources.route(NORTH, "AzureCloud", "Internet")
+    assert violated(load_world()) == {"NET-UNDR-004"}
 
 
 @pytest.mark.parametrize(
@@ -297,99 +297,99 @@ def test_a_route_that_overrules_the_peering_is_found(judged, there):
         {"destinationAddressPrefix": str(LAB.nodes[0].address)},
     ],
 )
-def test_rules_that_cannot_be_told_leave_open_what_rests_on_them(judged, there, limit):
-    there.rules(EAST).append(rule("special", 400, protocol="Tcp", source=OPERATOR, ports="22") | limit)
-    world = judged()
+def test_unsupported_rules_are_inconclusive(load_world, resources, limit):
+    resources.rules(EAST).append(rule("special", 400, protocol="Tcp", source=OPERATOR, ports="22") | limit)
+    world = load_world()
     assert violated(world) == set()
     assert "NET-UNDR-014" in open_requirements(world)
     assert "NET-UNDR-004" not in open_requirements(world)
 
 
-def test_a_gateway_may_have_brought_another_default_route(judged, there):
-    there.vnet(EAST)["virtualNetworkPeerings"][0]["useRemoteGateways"] = True
-    assert open_requirements(judged()) == {"NET-UNDR-002"}
-    there.route(EAST, "0.0.0.0/0", "Internet")
-    assert open_requirements(judged()) == set()
+def test_gateway_makes_default_route_inconclusive(load_world, resources):
+    resources.vnet(EAST)["virtualNetworkPeerings"][0]["useRemoteGateways"] = True
+    assert open_requirements(load_world()) == {"NET-UNDR-002"}
+    resources.route(EAST, "0.0.0.0/0", "Internet")
+    assert open_requirements(load_world()) == set()
 
 
-def test_an_older_az_calls_some_fields_otherwise(judged, there):
+def test_accepts_field_names_of_older_az(load_world, resources):
     older = {new: old for old, new in azure.RENAMED.items()}
-    for nic in there["nic"]:
+    for nic in resources["nic"]:
         for item in (nic, *nic["ipConfigurations"]):
             for name in older.keys() & item.keys():
                 item[older[name]] = item.pop(name)
-    assert set(outcomes(judged()).values()) == {Outcome.MET}
+    assert set(outcomes(load_world()).values()) == {Outcome.MET}
 
 
 @pytest.mark.parametrize(
-    ("refusal", "told"),
+    ("stderr", "message"),
     [
-        ("ERROR: Please run 'az login' to setup account.", "nobody is logged in to Azure"),
-        ("ERROR: (AuthorizationFailed) The client has no authorization", "the role Reader"),
+        ("ERROR: Please run 'az login' to setup account.", "az is not logged in"),
+        ("ERROR: (AuthorizationFailed) The client has no authorization", "the Reader role"),
     ],
 )
-def test_a_refusal_leaves_all_that_rests_on_the_cloud_open(judged, az, refusal, told):
-    (az / "refusal").write_text(refusal)
-    found = judged().networks
-    assert [gap.region for gap in found.gaps] == NAMES
-    assert all(told in gap.error and refusal in gap.error for gap in found.gaps)
+def test_az_error_yields_gap_per_region(load_world, az, stderr, message):
+    (az / "error").write_text(stderr)
+    facts = load_world().networks
+    assert [gap.region for gap in facts.gaps] == NAMES
+    assert all(message in gap.error and stderr in gap.error for gap in facts.gaps)
 
 
-def test_an_az_that_never_answers_is_given_up_with_all_that_it_started(judged, az, monkeypatch):
+def test_timeout_kills_az_process_group(load_world, az, monkeypatch):
     monkeypatch.setattr(azure, "PATIENCE", timedelta(seconds=0.5))
-    (az / "silence").touch()
-    assert "Azure has not answered" in judged().networks.gaps[0].error
+    (az / "hang").touch()
+    assert "no response from Azure" in load_world().networks.gaps[0].error
 
 
-@pytest.mark.parametrize("answer", [[{"id": "/Tables/A"}], {"id": "/Tables/A"}, [{"id": "/Tables/A"}, None]])
-def test_a_route_table_that_az_silently_leaves_out_is_named(monkeypatch, answer):
+@pytest.mark.parametrize("response", [[{"id": "/Tables/A"}], {"id": "/Tables/A"}, [{"id": "/Tables/A"}, None]])
+def test_reports_omitted_route_table(monkeypatch, response):
     vnets = [{"subnets": [{"routeTable": {"id": f"/tables/{name}"}} for name in "ab"]}]
-    output = {"vnet": vnets, "route-table": answer}
+    output = {"vnet": vnets, "route-table": response}
     monkeypatch.setattr(azure, "_run", lambda command: (0, json.dumps(output.get(command[2], [])), ""))
-    with pytest.raises(ProvisionError, match=r"(?s)could not be read.*no answer for /tables/b.*role Reader"):
+    with pytest.raises(ProvisionError, match=r"(?s)could not be read.*no result for /tables/b.*Reader role"):
         azure.ask_azure()
 
 
-def test_another_subscription_is_told(judged, there):
-    there["vnet"].pop()
-    assert "az account set" in judged().networks.gaps[0].error
+def test_reports_wrong_subscription(load_world, resources):
+    resources["vnet"].pop()
+    assert "az account set" in load_world().networks.gaps[0].error
 
 
 @pytest.fixture
-def written(tmp_path, capsys):
-    """Runs the command for the mesh's environment file; its exit code, its output and what it says of mistakes."""
+def run_cli(tmp_path, capsys):
+    """Return a function that runs `meshproof cloud-facts` and returns (exit code, stdout, stderr)."""
 
-    def write(*answers, **changes):
+    def write(*arguments, **changes):
         environment = Environment.from_plan(LAB.plan, provider=AttachSettings()).model_copy(update=changes)
         (tmp_path / "prod.yaml").write_text(environment.to_yaml())
-        return main(["cloud-facts", str(tmp_path / "prod.yaml"), *answers]), *capsys.readouterr()
+        return main(["cloud-facts", str(tmp_path / "prod.yaml"), *arguments]), *capsys.readouterr()
 
     return write
 
 
-def test_the_file_for_those_who_cannot_ask_from_where_they_run(judged, written, tmp_path):
-    asked = judged().networks
-    code, out, err = written()
+def test_cloud_facts_command_matches_live_query(load_world, run_cli, tmp_path):
+    queried = load_world().networks
+    code, out, err = run_cli()
     assert (code, err) == (0, "")
     (tmp_path / "cloud.json").write_text(out)
-    assert read_cloud_file(tmp_path / "cloud.json", NAMES) == asked
+    assert read_cloud_file(tmp_path / "cloud.json", NAMES) == queried
 
 
-def test_the_command_says_what_to_do_where_there_is_no_az(written, monkeypatch, tmp_path):
+def test_command_reports_missing_az(run_cli, monkeypatch, tmp_path):
     monkeypatch.setenv("PATH", str(tmp_path))
-    code, _, err = written()
+    code, _, err = run_cli()
     assert code == 4
     assert "az cannot be run: No such file or directory" in err
     assert "install the Azure CLI" in err
 
 
-def test_answers_in_files_are_those_of_aws(written):
-    code, _, err = written(f"{EAST}=answers.json")
-    assert (code, "only answers of AWS are read from files" in err) == (4, True)
+def test_command_rejects_saved_responses(run_cli):
+    code, _, err = run_cli(f"{EAST}=answers.json")
+    assert (code, "saved responses are supported for AWS only" in err) == (4, True)
 
 
-def test_the_command_says_what_to_do_where_no_cloud_can_be_asked(written):
-    code, _, err = written(profile="custom", underlay=Underlay())
+def test_command_rejects_unsupported_cloud(run_cli):
+    code, _, err = run_cli(profile="custom", underlay=Underlay())
     assert code == 4
     assert "underlay.cloud to be aws or azure" in err
     assert "write the file by hand" in err

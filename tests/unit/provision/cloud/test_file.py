@@ -1,4 +1,4 @@
-"""What a cloud says can be given as a file: it is judged as the lab's cloud is, and its mistakes are told."""
+"""Parse, validate and judge a cloud facts file."""
 
 from __future__ import annotations
 
@@ -21,56 +21,55 @@ REGIONS = ("us-east-1", "us-east-2")
 
 
 def judged(path):
-    """The world that the sample speaks of, with the cloud's facts from the file."""
     return replace(world_of(aws_calico("demo", regions=2, nodes=2)), networks=read_cloud_file(path, REGIONS))
 
 
-def test_the_sample_is_all_that_judges_need():
+def test_sample_is_met():
     assert {verdict.outcome for verdict in verdicts(judged(SAMPLE)).values()} == {Outcome.MET}
 
 
 @pytest.mark.parametrize(
-    ("written", "instead", "requirement"),
+    ("old", "new", "requirement"),
     [
-        pytest.param("via: pcx-0a1}", "via: pcx-0b2}", "NET-UNDR-004", id="a peering that is not there"),
-        pytest.param("protocol: udp, ports: 4789", "protocol: udp, ports: 4798", "NET-UNDR-010", id="a port mistyped"),
+        pytest.param("via: pcx-0a1}", "via: pcx-0b2}", "NET-UNDR-004", id="unknown peering"),
+        pytest.param("protocol: udp, ports: 4789", "protocol: udp, ports: 4798", "NET-UNDR-010", id="wrong port"),
         pytest.param("active: true, state: active", "active: false, state: expired", "NET-UNDR-003", id="expired"),
     ],
 )
-def test_what_is_wrong_in_the_cloud_is_found(tmp_path, written, instead, requirement):
+def test_detects_misconfiguration(tmp_path, old, new, requirement):
     path = tmp_path / "cloud.yaml"
-    path.write_text(SAMPLE.read_text().replace(written, instead))
+    path.write_text(SAMPLE.read_text().replace(old, new))
     assert violated(judged(path)) == {requirement}
 
 
 @pytest.mark.parametrize("recording", ["aws-calico", "azure-cilium"])
-def test_what_a_run_has_kept_of_a_labs_cloud_is_such_a_file(recording):
+def test_recorded_facts_are_a_valid_file(recording):
     path = ROOT / "tests" / "recordings" / recording / "facts" / "networks.json"
     facts = from_json(Networks, path.read_bytes())
     assert read_cloud_file(path, [network.region for network in facts.networks]) == facts
 
 
 @pytest.mark.parametrize(
-    ("written", "instead", "told"),
+    ("old", "new", "message"),
     [
         ("target: local}", "target: locla}", "12: route_tables[0].routes[0].target is not a known choice"),
         ("groups: [mesh-nodes]}", "group: [mesh-nodes]}", "instances[0].group is an unknown key"),
         ("protocol: udp", "protocol: sctpp", "security_groups[0].rules[7].protocol is not a protocol"),
-        ("peer_region: us-east-2", "peer_region: us-east2", "peerings[0].peer_region is no region of the environment"),
+        ("peer_region: us-east-2", "peer_region: us-east2", "peerings[0].peer_region is not in the environment file"),
         ("cidr: 10.0.0.0/16", "cidr: 10.0.1.0/16", "networks[0].cidr has host bits set"),
         ("\nnetworks:", "\nnetwork:", "networks is missing"),
     ],
 )
-def test_mistakes_are_told_with_their_place(tmp_path, written, instead, told):
+def test_reports_errors_with_location(tmp_path, old, new, message):
     path = tmp_path / "cloud.yaml"
-    path.write_text(SAMPLE.read_text().replace(written, instead, 1))
+    path.write_text(SAMPLE.read_text().replace(old, new, 1))
     with pytest.raises(EnvironmentFileError) as caught:
         read_cloud_file(path, REGIONS)
-    assert told in str(caught.value)
+    assert message in str(caught.value)
     assert str(caught.value).startswith(f"{path}:")
 
 
-def test_an_empty_file_is_told_what_belongs_into_it(tmp_path):
+def test_rejects_empty_file(tmp_path):
     path = tmp_path / "cloud.yaml"
     path.write_text("\n")
     with pytest.raises(EnvironmentFileError, match=r"is empty\n  expected  networks: with"):

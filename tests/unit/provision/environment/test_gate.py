@@ -29,7 +29,7 @@ def test_scope_and_waivers_are_part_of_the_plan(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("right", "wrong", "message"),
+    ("old", "new", "message"),
     [
         ("[DB-SURV]", "[DB-SURVE]", "did you mean 'DB-SURV'"),
         ("[DB-SURV-008]", "[DB-SURV]", "is also in scope.include"),
@@ -40,7 +40,7 @@ def test_scope_and_waivers_are_part_of_the_plan(tmp_path):
         ("2027-03-31", "never", "waivers[0].expiry is not a date"),
     ],
 )
-def test_a_mistake_is_reported_with_its_line(tmp_path, right, wrong, message):
+def test_reports_error_with_line(tmp_path, old, new, message):
     with pytest.raises(EnvironmentFileError, match=r"prod\.yaml:\d+: ") as caught:
-        load(tmp_path, GATE.replace(right, wrong))
+        load(tmp_path, GATE.replace(old, new))
     assert message in str(caught.value)

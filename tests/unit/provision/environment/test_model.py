@@ -1,4 +1,4 @@
-"""An environment file becomes a plan, defaults filled in; samples, schema and documentation say the same."""
+"""Conversion between environment files and plans; consistency of the samples, the schema and the reference page."""
 
 from __future__ import annotations
 
@@ -34,34 +34,34 @@ def sample(name: str) -> Plan:
 
 
 def environment_with(**settings: object) -> Environment:
-    """The environment of a lab with some of it said otherwise, as if it stood in the file."""
+    """Return a lab's environment with some top-level keys replaced."""
     return Environment.model_validate(lab_environment("aws-calico").model_dump(by_alias=True) | settings)
 
 
 @pytest.mark.parametrize("path", sorted(SAMPLES.glob("*.yaml")), ids=lambda path: path.name)
-def test_samples_are_good(path: Path) -> None:
+def test_samples_are_valid(path: Path) -> None:
     assert load_environment(path, kubeconfigs=False).plan().regions
 
 
-def test_the_aws_sample_is_the_published_environment() -> None:
+def test_aws_sample_matches_reference_design() -> None:
     plan = sample("aws-calico.yaml")
     published = aws_calico("aws-calico", engine=COCKROACHDB).plan
     assert plan.cni is Cni.CALICO_BGP
     assert plan.encapsulation is Encapsulation.IPIP
     assert plan.services_routed
     assert plan.regions == published.regions
-    # The lab's caches are short and its database is small, so that nobody waits for them; its routes have no grace.
-    mine = {name: getattr(plan.budgets, name) for name in ("dns_change", "rejoin", "rto", "stall")}
-    assert plan.budgets == replace(published.budgets, **mine)
+    # The lab has its own budgets: its DNS TTLs and BGP timers are short and its database is small.
+    overrides = {name: getattr(plan.budgets, name) for name in ("dns_change", "rejoin", "rto", "stall")}
+    assert plan.budgets == replace(published.budgets, **overrides)
     assert plan.database is not None
     assert published.database is not None
-    figures = {"cpu": None, "memory": None, "storage": None, "must_survive": ()}
-    assert replace(plan.database, **figures) == replace(published.database, **figures)
+    sizing = {"cpu": None, "memory": None, "storage": None, "must_survive": ()}
+    assert replace(plan.database, **sizing) == replace(published.database, **sizing)
     assert plan.underlay == replace(published.underlay, path_mtu=plan.underlay.path_mtu)
     assert plan.region("us-west-1").dns_address == IPv4Address("172.22.0.10")
 
 
-def test_the_azure_sample_is_the_published_environment() -> None:
+def test_azure_sample_matches_reference_design() -> None:
     plan = sample("azure-cilium.yaml")
     assert (plan.cni, plan.encapsulation) == (Cni.CILIUM_CLUSTERMESH, Encapsulation.VXLAN)
     assert [region.name for region in plan.regions] == ["eastus", "westus", "northeurope"]
@@ -78,7 +78,7 @@ def test_the_azure_sample_is_the_published_environment() -> None:
     assert plan.underlay.cloud == "azure"
 
 
-def test_the_minimal_sample_gets_its_defaults() -> None:
+def test_minimal_sample_defaults() -> None:
     environment = load_environment(SAMPLES / "minimal.yaml", kubeconfigs=False)
     plan, first = environment.plan(), environment.regions[0]
     assert isinstance(environment.provider, AttachSettings)
@@ -96,7 +96,7 @@ def test_the_minimal_sample_gets_its_defaults() -> None:
     assert plan.bulk_bytes == Plan.bulk_bytes
 
 
-def test_a_relative_kubeconfig_starts_at_the_folder_of_the_file(tmp_path: Path) -> None:
+def test_resolves_relative_kubeconfig(tmp_path: Path) -> None:
     (tmp_path / "prod.yaml").write_text("kubeconfig: secrets/kubeconfig\n" + (SAMPLES / "minimal.yaml").read_text())
     environment = load_environment(tmp_path / "prod.yaml", kubeconfigs=False)
     assert environment.kubeconfig == tmp_path / "secrets" / "kubeconfig"
@@ -106,32 +106,30 @@ def test_a_relative_kubeconfig_starts_at_the_folder_of_the_file(tmp_path: Path) 
     ("text", "seconds"),
     [("30s", 30), ("2ms", 0.002), ("1m30s", 90), ("1.5s", 1.5), ("1h", 3600), ("2d", 172800), ("1500ms", 1.5)],
 )
-def test_durations_are_read_and_written(text: str, seconds: float) -> None:
+def test_duration_round_trip(text: str, seconds: float) -> None:
     budgets = {"budgets": {"convergence": text}}
     environment = Environment.model_validate(lab_environment("aws-calico").model_dump(by_alias=True) | budgets)
     assert environment.budgets.convergence == timedelta(seconds=seconds)
-    written = environment.model_dump(mode="json")["budgets"]["convergence"]
+    value = environment.model_dump(mode="json")["budgets"]["convergence"]
     assert Environment.model_validate(
-        environment.model_dump(by_alias=True) | {"budgets": {"convergence": written}}
+        environment.model_dump(by_alias=True) | {"budgets": {"convergence": value}}
     ).budgets.convergence == timedelta(seconds=seconds)
 
 
 @pytest.mark.parametrize(
     "provider", [LabSettings(kind="lab", name="demo", pods=3), AttachSettings()], ids=lambda settings: settings.kind
 )
-def test_an_environment_that_is_written_reads_back_the_same(
-    tmp_path: Path, provider: LabSettings | AttachSettings
-) -> None:
+def test_environment_round_trip(tmp_path: Path, provider: LabSettings | AttachSettings) -> None:
     plan = aws_calico("demo", regions=5, nodes=2).plan
     environment = Environment.from_plan(plan, provider=provider, kubeconfig=tmp_path / "verifier.kubeconfig")
     (tmp_path / "environment.yaml").write_text(environment.to_yaml())
-    again = load_environment(tmp_path / "environment.yaml", kubeconfigs=False)
-    assert again == environment
-    assert again.plan() == plan
+    reloaded = load_environment(tmp_path / "environment.yaml", kubeconfigs=False)
+    assert reloaded == environment
+    assert reloaded.plan() == plan
 
 
-def test_an_intent_is_read_and_written_as_it_is(tmp_path: Path) -> None:
-    written = {
+def test_policy_round_trip(tmp_path: Path) -> None:
+    value = {
         "roles": {"database": "app=crdb", "client": "role=client", "store": "app=etcd"},
         "allow": [
             {"from": "database", "to": "database", "ports": [26257, 26258, 8080]},
@@ -141,7 +139,7 @@ def test_an_intent_is_read_and_written_as_it_is(tmp_path: Path) -> None:
         "region_label": "topology/region",
         "namespace": "policy-trials",
     }
-    plan = environment_with(policy=written).plan()
+    plan = environment_with(policy=value).plan()
     intent = plan.policy
     assert intent is not None
     assert intent.labels("database", "us-east-1") == {"app": "crdb", "topology/region": "us-east-1"}
@@ -156,7 +154,7 @@ def test_an_intent_is_read_and_written_as_it_is(tmp_path: Path) -> None:
     assert load_environment(path, kubeconfigs=False).plan().policy == intent
 
 
-def test_figures_of_the_file_are_those_of_the_plan() -> None:
+def test_plan_takes_values_from_file() -> None:
     plan = environment_with(
         profile="custom",
         cni={"kind": "calico-bgp", "encapsulation": "vxlan"},
@@ -221,32 +219,32 @@ def test_figures_of_the_file_are_those_of_the_plan() -> None:
 
 
 @pytest.mark.parametrize(
-    ("profile", "written", "cloud"),
+    ("profile", "value", "cloud"),
     [("aws-calico", None, "aws"), ("custom", None, ""), ("custom", "azure", "azure"), ("custom", "other", "")],
 )
-def test_the_cloud_is_the_profiles_unless_the_file_says_more(profile: str, written: str | None, cloud: str) -> None:
-    assert environment_with(profile=profile, underlay={"cloud": written}).plan().underlay.cloud == cloud
+def test_cloud_defaults_to_profile(profile: str, value: str | None, cloud: str) -> None:
+    assert environment_with(profile=profile, underlay={"cloud": value}).plan().underlay.cloud == cloud
 
 
 @pytest.mark.parametrize(
-    ("written", "millis"), [(2, 2000), ("2", 2000), (0.5, 500), ("0.5", 500), ("500m", 500), ("2500m", 2500)]
+    ("value", "millis"), [(2, 2000), ("2", 2000), (0.5, 500), ("0.5", 500), ("500m", 500), ("2500m", 2500)]
 )
-def test_processors_are_read_as_kubernetes_reads_them(written: object, millis: int) -> None:
-    plan = environment_with(database={"cpu": written}).plan()
+def test_parses_cpu_quantity(value: object, millis: int) -> None:
+    plan = environment_with(database={"cpu": value}).plan()
     assert plan.database is not None
     assert plan.database.cpu == millis
 
 
 @pytest.mark.parametrize(
-    ("written", "size"), [("8Gi", 8 << 30), ("1.5Gi", 3 << 29), ("512Mi", 512 << 20), ("1G", 10**9), (1000, 1000)]
+    ("value", "size"), [("8Gi", 8 << 30), ("1.5Gi", 3 << 29), ("512Mi", 512 << 20), ("1G", 10**9), (1000, 1000)]
 )
-def test_memory_is_read_as_kubernetes_reads_it(written: object, size: int) -> None:
-    plan = environment_with(database={"memory": written}).plan()
+def test_parses_memory_quantity(value: object, size: int) -> None:
+    plan = environment_with(database={"memory": value}).plan()
     assert plan.database is not None
     assert plan.database.memory == size
 
 
-def test_a_plan_is_kept_by_the_file_that_is_written_from_it(tmp_path: Path) -> None:
+def test_plan_round_trip(tmp_path: Path) -> None:
     plan = replace(
         aws_calico("demo").plan,
         profile="custom",
@@ -266,13 +264,13 @@ def test_a_plan_is_kept_by_the_file_that_is_written_from_it(tmp_path: Path) -> N
     assert load_environment(tmp_path / "environment.yaml", kubeconfigs=False).plan() == plan
 
 
-def test_the_lab_is_an_environment_too() -> None:
+def test_resolves_lab() -> None:
     assert resolve_environment("lab") == resolve_environment(f"lab:{DEFAULT_LAB_PROFILE}")
     assert resolve_environment("lab").plan().regions == aws_calico("lab").plan.regions
 
 
 @pytest.mark.parametrize(
-    ("spec", "said"),
+    ("spec", "message"),
     [
         ("lab:aws-calcio", "did you mean 'aws-calico'?"),
         ("lab:", "expected  lab, or lab:PROFILE"),
@@ -281,23 +279,21 @@ def test_the_lab_is_an_environment_too() -> None:
         ("no/such/folder.yaml", "no such file"),
     ],
 )
-def test_a_misspelt_environment_is_told_with_the_nearest_right_one(
-    spec: str, said: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_suggests_closest_environment(spec: str, message: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(ROOT)
     with pytest.raises(ProvisionError) as caught:
         resolve_environment(spec)
-    assert said in str(caught.value)
+    assert message in str(caught.value)
     assert caught.value.exit_code == 4
 
 
 @pytest.mark.parametrize("numbers", [{"regions": 1}, {"regions": 9}, {"nodes": 0}, {"pods": 51}])
-def test_a_lab_of_an_impossible_size_is_refused(numbers: dict[str, int]) -> None:
+def test_rejects_invalid_lab_size(numbers: dict[str, int]) -> None:
     with pytest.raises(ProvisionError, match=r"a lab has|a region has|a node has"):
         lab_environment("aws-calico", **numbers)
 
 
-def test_the_schema_in_docs_is_current() -> None:
+def test_schema_is_current() -> None:
     assert SCHEMA_FILE.read_text() == schema_text(), "run `make schema`"
 
 
@@ -331,7 +327,7 @@ def test_every_key_is_documented(section: str, key: str) -> None:
         "AccessSettings": "database.access",
         "Database": "database",
         "PolicyIntent": "policy",
-        "Flow": "policy.allow[]",
+        "PolicyFlow": "policy.allow[]",
         "BudgetSettings": "budgets",
         "Egress": "egress",
         "AddonSettings": "addons",

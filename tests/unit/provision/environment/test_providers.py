@@ -1,4 +1,4 @@
-"""`plan`, and the mistakes in a file that are found without a cloud. tests/clouds/ tests the rest."""
+"""`meshproof plan` and the provider validation that needs no cloud. tests/clouds/ covers the rest."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -20,7 +20,7 @@ SAMPLES = Path(__file__).resolve().parents[4] / "environments"
     ("provider", "line"),
     [("aws", "12 x m6i.xlarge"), ("azure", "virtualNetworkPeerings  6"), ("ssh", "existing host  9")],
 )
-def test_the_samples_can_be_planned_and_the_add_ons_support_them(provider, line, capsys):
+def test_plans_samples(provider, line, capsys):
     sample = SAMPLES / f"provision-{provider}.yaml"
     assert main(["plan", str(sample)]) == 0
     assert line in capsys.readouterr().out
@@ -30,10 +30,10 @@ def test_the_samples_can_be_planned_and_the_add_ons_support_them(provider, line,
 @pytest.mark.parametrize(
     ("provider", "old", "new", "message"),
     [
-        ("aws", '"123456789012"', "123456789012", "quotes make it text"),
+        ("aws", '"123456789012"', "123456789012", "quote it"),
         ("aws", "machine_type", "machine_typ", "machine_type?"),
         ("aws", "ttl: 4h", "zones: {us-east-9: a}", "is not a region of this file"),
-        ("aws", "[198.51.100.20/32]", "[]", "nobody could connect"),
+        ("aws", "[198.51.100.20/32]", "[]", "nodes would be unreachable"),
         ("aws", "[22, 6443]", "[22]", "lacks 6443"),
         ("aws", "10.0.1.0/24", "10.0.1.0/29", "is too small"),
         ("aws", "dns:", "kubeconfig: prod\ndns:", "is set by provider aws"),
@@ -54,7 +54,7 @@ def test_the_samples_can_be_planned_and_the_add_ons_support_them(provider, line,
         ("ssh", "dns:", "outages: {cloud: {}}\ndns:", "does not name one cloud"),
     ],
 )
-def test_mistakes(provider, old, new, message, tmp_path, capsys):
+def test_rejects_invalid_settings(provider, old, new, message, tmp_path, capsys):
     file = tmp_path / "mesh.yaml"
     file.write_text((SAMPLES / f"provision-{provider}.yaml").read_text().replace(old, new))
     assert main(["plan", str(file)]) == 4
@@ -70,13 +70,13 @@ def test_mistakes(provider, old, new, message, tmp_path, capsys):
         (["up", "lab:aws-calico"], "meshproof lab"),
     ],
 )
-def test_wrong_usage(arguments, message, capsys):
+def test_usage_errors(arguments, message, capsys):
     assert main(arguments) == 4
     assert message in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("domain", ["amazonaws.com", "amazonaws.com.cn", "api.aws"])
-def test_real_aws_is_refused_without_encapsulation(domain, monkeypatch):
+def test_real_aws_requires_encapsulation(domain, monkeypatch):
     environment = load_environment(SAMPLES / "provision-aws.yaml", kubeconfigs=False)
     plan = replace(environment.plan(), encapsulation=Encapsulation.NONE)
     client = SimpleNamespace(meta=SimpleNamespace(endpoint_url=f"https://ec2.us-east-1.{domain}"))

@@ -1,4 +1,4 @@
-"""A node that is cordoned is written down first and takes pods again, whatever happens."""
+"""A cordon is journaled first and always reverted."""
 
 import pytest
 
@@ -31,22 +31,22 @@ def api(connect):
     return connect(outage, Api())
 
 
-@pytest.mark.parametrize("ending", [None, KeyboardInterrupt])
-def test_it_gets_no_pods_for_a_while_and_is_then_as_it_was(api, fleet, ending):
+@pytest.mark.parametrize("exception", [None, KeyboardInterrupt])
+def test_cordons_and_restores_node(api, fleet, exception):
     before = api.spec
     try:
         with node_cordoned(fleet, "us-east-1", NODE):
             assert api.spec["unschedulable"]
             assert f"{NODE} of us-east-1 cordoned" in journal_of(fleet).summary
-            if ending:
-                raise ending
+            if exception:
+                raise exception
     except KeyboardInterrupt:
         pass
     assert api.spec == before
     assert journal_of(fleet).read() is None
 
 
-def test_one_that_a_dead_process_left_cordoned_is_uncordoned_from_its_journal(api, fleet):
+def test_heal_uncordons_from_journal(api, fleet):
     with node_cordoned(fleet, "us-east-1", NODE):
         remedies = journal_of(fleet).read().remedies
     journal_of(fleet).write("unit", "a node cordoned", remedies)
@@ -55,8 +55,8 @@ def test_one_that_a_dead_process_left_cordoned_is_uncordoned_from_its_journal(ap
     assert "unschedulable" not in api.spec
 
 
-def test_one_that_somebody_else_has_cordoned_stays_so(api, fleet):
+def test_preserves_existing_cordon(api, fleet):
     api.spec["unschedulable"] = True
-    with pytest.raises(OutageError, match="so already"), node_cordoned(fleet, "us-east-1", NODE):
-        pytest.fail("it is somebody else's")
+    with pytest.raises(OutageError, match="already cordoned"), node_cordoned(fleet, "us-east-1", NODE):
+        pytest.fail("the block must not run")
     assert api.spec["unschedulable"]

@@ -1,4 +1,4 @@
-"""Outages are written down before they are made, and whoever finds one heals it."""
+"""Outages are journaled before injection, and another process can heal them."""
 
 import os
 import subprocess
@@ -26,7 +26,7 @@ EAST, WEST = "us-east-1", "us-west-1"
 
 @dataclass(frozen=True)
 class Deleted:
-    """The damage is a file; to heal is to delete it, which a folder in its place prevents."""
+    """Deletes the file that represents the fault. A directory at that path makes it fail."""
 
     kind: ClassVar[str] = "deleted"
     path: str
@@ -42,7 +42,7 @@ class Deleted:
 
 @pytest.fixture(autouse=True)
 def home(tmp_path, monkeypatch):
-    """A state folder of one's own, and a remedy that needs no environment."""
+    """Use a temporary state directory and register the test remedy."""
     monkeypatch.setenv("MESHPROOF_HOME", str(tmp_path / "home"))
     monkeypatch.setitem(recovery.KINDS, Deleted.kind, "remedies_of_this_test:Deleted")
     monkeypatch.setitem(sys.modules, "remedies_of_this_test", SimpleNamespace(Deleted=Deleted))
@@ -58,67 +58,68 @@ def fleet():
 
 
 @pytest.fixture
-def damage(tmp_path):
-    return tmp_path / "damage"
+def fault_file(tmp_path):
+    return tmp_path / "fault_file"
 
 
 @pytest.fixture
-def outages(fleet, damage):
-    return JournaledOutages(fleet, {ORDER.mode: lambda order: Course((Deleted(str(damage)),), lambda: harm(damage))})
+def outages(fleet, fault_file):
+    return JournaledOutages(
+        fleet, {ORDER.mode: lambda order: Course((Deleted(str(fault_file)),), lambda: harm(fault_file))}
+    )
 
 
-def harm(damage):
-    damage.touch()
+def harm(fault_file):
+    fault_file.touch()
     return ()
 
 
 def owned_by(journal, process):
-    """Let the journal say that another process made the outage."""
+    """Rewrite the journal's owner."""
     text = journal.path.read_text()
-    mine = Process.of(os.getpid())
-    text = text.replace(f'"pid": {mine.pid}', f'"pid": {process.pid}').replace(mine.birth, process.birth)
+    current = Process.of(os.getpid())
+    text = text.replace(f'"pid": {current.pid}', f'"pid": {process.pid}').replace(current.birth, process.birth)
     journal.path.write_text(text)
 
 
 @pytest.fixture
-def stranger():
-    """Another process, which is alive."""
+def other_process():
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
         yield Process.of(process.pid)
         process.kill()
 
 
-def test_the_journal_is_there_before_anything_is_harmed(fleet, damage):
-    seen = []
+def test_journals_before_injection(fleet, fault_file):
+    entries = []
 
-    def look():
-        seen.append(journal_of(fleet).read())
+    def read_journal():
+        entries.append(journal_of(fleet).read())
         return ()
 
-    outages = JournaledOutages(fleet, {ORDER.mode: lambda order: Course((Deleted(str(damage)),), look)})
+    outages = JournaledOutages(fleet, {ORDER.mode: lambda order: Course((Deleted(str(fault_file)),), read_journal)})
     outages.begin(ORDER)
     outages.heal()
 
-    (entry,) = seen
+    (entry,) = entries
     assert (entry.environment, entry.outage) == ("prod", "isolation of us-east-1")
     assert entry.owner == Process.of(os.getpid())
-    assert entry.remedies == (Deleted(str(damage)),)
+    assert entry.remedies == (Deleted(str(fault_file)),)
 
 
-def test_only_its_owner_can_read_the_journal(outages, fleet):
+def test_journal_is_private(outages, fleet):
     outages.begin(ORDER)
     assert journal_of(fleet).path.stat().st_mode & 0o777 == 0o600
     assert journal_of(fleet).path.parent.stat().st_mode & 0o777 == 0o700
     outages.heal()
 
 
-def test_one_of_two_regions_is_given_back_and_the_other_stays_lost(fleet, damage, tmp_path):
+def test_restores_one_of_two_regions(fleet, fault_file, tmp_path):
     other = tmp_path / "other"
-    remedies = (Deleted(str(damage), EAST), Deleted(str(other), WEST), Deleted(str(tmp_path / "timer")))
-    course = Course(remedies, lambda: (damage.touch(), other.touch(), ())[-1])
-    outages = JournaledOutages(fleet, {ORDER.mode: lambda order: course})
+    remedies = (Deleted(str(fault_file), EAST), Deleted(str(other), WEST), Deleted(str(tmp_path / "timer")))
+    steps = Course(remedies, lambda: (fault_file.touch(), other.touch(), ())[-1])
+    outages = JournaledOutages(fleet, {ORDER.mode: lambda order: steps})
     outages.begin(ORDER)
-    assert outages.give_back(EAST) == (f"{damage} deleted",)
+    assert outages.give_back(EAST) == (f"{fault_file} deleted",)
     assert other.exists()
     assert journal_of(fleet).read().remedies == remedies[1:]
     outages.heal()
@@ -126,97 +127,97 @@ def test_one_of_two_regions_is_given_back_and_the_other_stays_lost(fleet, damage
     assert journal_of(fleet).read() is None
 
 
-def test_healing_twice_is_fine(outages, fleet, damage):
+def test_heal_is_idempotent(outages, fleet, fault_file):
     outages.begin(ORDER)
-    assert damage.exists()
-    assert outages.heal() == ("isolation of us-east-1: over", f"{damage} deleted")
-    assert not damage.exists()
+    assert fault_file.exists()
+    assert outages.heal() == ("isolation of us-east-1: over", f"{fault_file} deleted")
+    assert not fault_file.exists()
     assert not journal_of(fleet).path.exists()
     assert outages.heal() == ()
 
 
 @pytest.mark.parametrize("problem", [OutageError("no effect"), KeyboardInterrupt(), ZeroDivisionError()])
-def test_an_outage_that_fails_half_way_is_healed(fleet, damage, problem):
+def test_heals_failed_injection(fleet, fault_file, problem):
     def fail():
-        damage.touch()
+        fault_file.touch()
         raise problem
 
-    outages = JournaledOutages(fleet, {ORDER.mode: lambda order: Course((Deleted(str(damage)),), fail)})
+    outages = JournaledOutages(fleet, {ORDER.mode: lambda order: Course((Deleted(str(fault_file)),), fail)})
     with pytest.raises(type(problem)):
         outages.begin(ORDER)
-    assert not damage.exists()
+    assert not fault_file.exists()
     assert not journal_of(fleet).path.exists()
 
 
-def test_what_a_dead_process_left_is_healed_before_the_next_outage(outages, fleet, damage, tmp_path):
+def test_heals_abandoned_outage_first(outages, fleet, fault_file, tmp_path):
     outages.begin(ORDER)
-    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:  # ends with its input, which ends here
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:  # exits when its stdin is closed
         dead = Process.of(process.pid)
     owned_by(journal_of(fleet), dead)
 
     order = []
     other = tmp_path / "other"
-    course = Course((Deleted(str(other)),), lambda: order.append(damage.exists()) or ())
-    JournaledOutages(fleet, {ORDER.mode: lambda _: course}).begin(ORDER)
+    steps = Course((Deleted(str(other)),), lambda: order.append(fault_file.exists()) or ())
+    JournaledOutages(fleet, {ORDER.mode: lambda _: steps}).begin(ORDER)
 
     assert order == [False]
     assert journal_of(fleet).heal()
 
 
-def test_an_outage_of_a_process_that_is_alive_is_told_and_left_alone(outages, fleet, damage, stranger):
+def test_does_not_heal_outage_of_live_process(outages, fleet, fault_file, other_process):
     outages.begin(ORDER)
-    owned_by(journal_of(fleet), stranger)
+    owned_by(journal_of(fleet), other_process)
     for attempt in (journal_of(fleet).heal, lambda: outages.begin(ORDER)):
-        with pytest.raises(OutageError) as told:
+        with pytest.raises(OutageError) as caught:
             attempt()
-        assert str(stranger.pid) in str(told.value)
-        assert "isolation of us-east-1" in str(told.value)
+        assert str(other_process.pid) in str(caught.value)
+        assert "isolation of us-east-1" in str(caught.value)
     assert journal_of(fleet).heal_abandoned() == ()
-    assert damage.exists()
+    assert fault_file.exists()
 
 
-def test_what_cannot_be_healed_stays_in_the_journal(fleet, damage, tmp_path):
+def test_failed_remedy_stays_in_journal(fleet, fault_file, tmp_path):
     other = tmp_path / "other"
-    course = Course((Deleted(str(damage)), Deleted(str(other))), lambda: (damage.mkdir(), other.touch(), ())[-1])
-    outages = JournaledOutages(fleet, {ORDER.mode: lambda order: course})
+    steps = Course((Deleted(str(fault_file)), Deleted(str(other))), lambda: (fault_file.mkdir(), other.touch(), ())[-1])
+    outages = JournaledOutages(fleet, {ORDER.mode: lambda order: steps})
     outages.begin(ORDER)
     with pytest.raises(OutageError, match="could not be healed"):
         outages.heal()
-    assert not other.exists()  # one remedy that fails does not keep the others from being applied
-    assert journal_of(fleet).read().remedies == (Deleted(str(damage)),)
+    assert not other.exists()  # a failed remedy does not block the others
+    assert journal_of(fleet).read().remedies == (Deleted(str(fault_file)),)
 
-    damage.rmdir()
+    fault_file.rmdir()
     assert outages.heal()
     assert journal_of(fleet).read() is None
 
 
 @pytest.mark.parametrize("content", ["", "{", '{"environment": "prod"', "[]", '{"remedies": [{"kind": "unheard"}]}'])
-def test_a_journal_that_cannot_be_read_stops_everything(outages, fleet, damage, content):
+def test_corrupt_journal_blocks_heal_and_injection(outages, fleet, fault_file, content):
     journal = journal_of(fleet)
     journal.path.parent.mkdir(parents=True)
     journal.path.write_text(content)
     for attempt in (outages.heal, lambda: outages.begin(ORDER)):
-        with pytest.raises(OutageError) as told:
+        with pytest.raises(OutageError) as caught:
             attempt()
-        assert str(journal.path) in str(told.value)
-    assert not damage.exists()
+        assert str(journal.path) in str(caught.value)
+    assert not fault_file.exists()
     assert journal.summary
 
 
-def test_a_draft_that_was_never_finished_means_that_nothing_was_harmed(outages, fleet):
+def test_ignores_partial_temporary_file(outages, fleet):
     draft = journal_of(fleet).path.with_suffix(".new")
     draft.parent.mkdir(parents=True)
     draft.write_text('{"environment": "pr')
     assert outages.heal() == ()
 
 
-def test_nothing_is_harmed_when_the_journal_cannot_be_written(outages, fleet, damage):
+def test_unwritable_journal_blocks_injection(outages, fleet, fault_file):
     folder = journal_of(fleet).path.parent
     folder.parent.mkdir(parents=True)
     folder.write_text("a file where the folder should be")
     with pytest.raises(OutageError):
         outages.begin(ORDER)
-    assert not damage.exists()
+    assert not fault_file.exists()
 
 
 @pytest.mark.parametrize(
@@ -227,13 +228,13 @@ def test_nothing_is_harmed_when_the_journal_cannot_be_written(outages, fleet, da
         (OutageOrder(OutageMode.ISOLATION, ()), "us-east-1"),
     ],
 )
-def test_what_cannot_be_done_here_is_said_with_what_can(outages, order, expected):
-    with pytest.raises(OutageError) as told:
+def test_rejects_invalid_mode_or_region(outages, order, expected):
+    with pytest.raises(OutageError) as caught:
         outages.begin(order)
-    assert expected in str(told.value)
+    assert expected in str(caught.value)
 
 
-def test_journals_are_found_by_the_name_of_their_environment(outages, fleet):
+def test_finds_journals_by_environment_name(outages, fleet):
     assert journals_of("prod") == ()
     outages.begin(ORDER)
     assert journals_of("prod") == (journal_of(fleet),)
@@ -242,18 +243,18 @@ def test_journals_are_found_by_the_name_of_their_environment(outages, fleet):
     outages.heal()
 
 
-def test_the_journal_of_a_lab_is_in_its_folder_and_goes_with_it(tmp_path):
+def test_lab_journal_is_in_state_directory(tmp_path):
     topology = aws_calico("demo")
     fleet = Fleet(topology.plan, "lab", (), frozenset(), state_dir=str(tmp_path))
     assert journal_of(fleet) == Journal(tmp_path / "outage.json")
 
 
-def test_leave_to_disrupt_is_what_gives_the_modes(fleet):
-    quiet = Fleet(fleet.plan, "attach", fleet.clusters, frozenset({Capability.DATABASE_PODS}))
-    courses = {mode: lambda order: Course((), lambda: ()) for mode in OutageMode}
-    assert JournaledOutages(quiet, courses).modes == frozenset()
-    assert quiet.outage_modes == frozenset()
+def test_allow_disruption_enables_modes(fleet):
+    read_only = Fleet(fleet.plan, "attach", fleet.clusters, frozenset({Capability.DATABASE_PODS}))
+    planners = {mode: lambda order: Course((), lambda: ()) for mode in OutageMode}
+    assert JournaledOutages(read_only, planners).modes == frozenset()
+    assert read_only.outage_modes == frozenset()
 
-    allowed = allow_disruption(quiet, "prod")
+    allowed = allow_disruption(read_only, "prod")
     assert allowed.outage_modes == {OutageMode.PODS, OutageMode.POD_EACH, OutageMode.SHUTDOWN, OutageMode.ROUTING}
-    assert JournaledOutages(allowed, courses).modes
+    assert JournaledOutages(allowed, planners).modes

@@ -1,4 +1,4 @@
-"""Database pods are killed where a region is lost, and told to end only where that is what is asked for."""
+"""Pod outages use SIGKILL, except for the graceful shutdown mode."""
 
 from dataclasses import replace
 
@@ -16,13 +16,13 @@ SELECTOR = "app=cockroachdb"
 
 
 class Shell:
-    """A command in a pod, and what it says first."""
+    """A fake exec stream."""
 
-    def __init__(self, name, log, said):
-        self.name, self.log, self.said = name, log, said
+    def __init__(self, name, log, output):
+        self.name, self.log, self.output = name, log, output
 
     def first_line(self, deadline):
-        return self.said
+        return self.output
 
     def write(self, _data, deadline):
         self.log.append(f"killed {self.name}")
@@ -35,7 +35,7 @@ class Shell:
 
 
 class Api:
-    """A cluster with a StatefulSet of three pods, which come and go as it says; `log` is what was done to them."""
+    """A cluster with a three-pod StatefulSet. `log` records the mutations."""
 
     region = EAST
 
@@ -43,7 +43,7 @@ class Api:
         self.base = f"/api/v1/namespaces/{plan.namespace(EAST)}/pods"
         self.scale = f"/apis/apps/v1/namespaces/{plan.namespace(EAST)}/statefulsets/{plan.service}/scale"
         self.namespace, self.names = plan.namespace(EAST), [f"{plan.service}-{number}" for number in range(3)]
-        self.replicas, self.log, self.mute, self.spec = 3, [], "", {}
+        self.replicas, self.log, self.without_shell, self.spec = 3, [], "", {}
 
     def pod(self, name):
         metadata = {"name": name, "namespace": self.namespace, "uid": name}
@@ -63,7 +63,7 @@ class Api:
 
     def delete(self, path, *, grace_seconds):
         assert grace_seconds is None
-        self.log.append(f"told {path.removeprefix(self.base + '/')} to end")
+        self.log.append(f"deleted {path.removeprefix(self.base + '/')}")
 
     def watch(self, path, **_):
         assert path == self.base
@@ -71,7 +71,7 @@ class Api:
 
     def start(self, _namespace, name, _command, *, within, container):
         assert container == "db"
-        return Shell(name, self.log, "" if name == self.mute else sigkill.READY)
+        return Shell(name, self.log, "" if name == self.without_shell else sigkill.READY)
 
 
 @pytest.fixture
@@ -85,44 +85,44 @@ def api(fleet, connect):
 @pytest.fixture
 def outages(fleet):
     allowed = allow_disruption(replace(fleet, capabilities=frozenset({Capability.DATABASE_PODS})), fleet.plan.name)
-    found = JournaledOutages(allowed, kubernetes.KubernetesOutages(allowed).courses)
-    yield found
-    found.heal()
+    injector = JournaledOutages(allowed, kubernetes.KubernetesOutages(allowed).courses)
+    yield injector
+    injector.heal()
 
 
-def test_a_region_is_lost_before_anybody_tells_its_pods_to_end(api, outages):
+def test_kills_pods_before_scaling_to_zero(api, outages):
     assert outages.begin(OutageOrder(OutageMode.PODS, (EAST,))) == ()
     assert api.log == [*(f"killed {name}" for name in api.names), "scaled to 0"]
     outages.heal()
     assert api.replicas == 3
 
 
-def test_one_pod_of_a_region_is_killed_and_made_anew(api, outages):
+def test_kills_then_deletes_one_pod(api, outages):
     assert outages.begin(OutageOrder(OutageMode.POD_EACH, (EAST,))) == ()
-    assert api.log == [f"killed {api.names[0]}", f"told {api.names[0]} to end"]
+    assert api.log == [f"killed {api.names[0]}", f"deleted {api.names[0]}"]
 
 
-def test_a_pod_that_is_shut_down_is_only_told(api, outages):
+def test_shutdown_only_deletes(api, outages):
     (end,) = outages.begin(OutageOrder(OutageMode.SHUTDOWN, (EAST,)))
     assert end.pod == api.names[0]
-    assert api.log == [f"told {api.names[0]} to end"]
+    assert api.log == [f"deleted {api.names[0]}"]
 
 
-def test_none_is_killed_where_one_cannot_be(api, outages):
-    api.mute = api.names[-1]
-    with pytest.raises(OutageError, match="no answer"):
+def test_kills_nothing_if_a_pod_has_no_shell(api, outages):
+    api.without_shell = api.names[-1]
+    with pytest.raises(OutageError, match="no output"):
         outages.begin(OutageOrder(OutageMode.PODS, (EAST,)))
     assert api.log == []
 
 
-def test_processes_of_a_node_are_left_alone(api, outages):
+def test_rejects_host_pid(api, outages):
     api.spec = {"hostPID": True}
     with pytest.raises(OutageError, match="hostPID"):
         outages.begin(OutageOrder(OutageMode.PODS, (EAST,)))
     assert api.log == []
 
 
-def test_a_deletion_that_an_expired_watch_missed_is_found_by_listing(api, outages):
+def test_relists_after_expired_watch(api, outages):
     def expired(*_, **__):
         del api.names[0]
         raise ApiError(EAST, "watch", 410, "too old resource version")

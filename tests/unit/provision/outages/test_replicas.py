@@ -1,4 +1,4 @@
-"""A Deployment that is taken away is written down first and has its replicas back, whatever happens."""
+"""Scaling a Deployment to zero is journaled first and always reverted."""
 
 import signal
 from datetime import timedelta
@@ -29,7 +29,7 @@ class Api:
             assert parameters == {"labelSelector": "k8s-app=calico-typha"}
             return {"items": [READY] * self.pods, "metadata": {"resourceVersion": "1"}}
         assert path == f"{TYPHA}/scale"
-        # The API leaves a zero out.
+        # The API omits a zero.
         spec = {"replicas": self.replicas} if self.replicas else {}
         return {"metadata": {}, "spec": spec, "status": {"selector": "k8s-app=calico-typha"}}
 
@@ -42,7 +42,7 @@ class Api:
 
 @pytest.fixture
 def api(connect, monkeypatch):
-    """The only cluster there is, with nobody who waits."""
+    """Connect the fake API and disable all waits."""
     monkeypatch.setattr(outage, "LOOK_AGAIN", wait_none())
     monkeypatch.setattr(outage, "GONE_WITHIN", timedelta(0))
     monkeypatch.setattr(outage, "BACK_WITHIN", timedelta(0))
@@ -53,7 +53,7 @@ def without_typha(fleet):
     return deployment_away(fleet, EAST, "calico-system", "calico-typha")
 
 
-def test_it_is_gone_for_a_while_and_back_with_all_its_replicas(api, fleet):
+def test_scales_to_zero_and_restores(api, fleet):
     with without_typha(fleet):
         assert api.pods == 0
         assert "calico-typha of us-east-1 scaled to zero" in journal_of(fleet).summary
@@ -61,14 +61,14 @@ def test_it_is_gone_for_a_while_and_back_with_all_its_replicas(api, fleet):
     assert journal_of(fleet).read() is None
 
 
-@pytest.mark.parametrize("ending", [AssertionError, KeyboardInterrupt])
-def test_it_comes_back_when_a_check_ends_meanwhile(api, fleet, ending):
-    with pytest.raises(ending), without_typha(fleet):
-        raise ending
+@pytest.mark.parametrize("exception", [AssertionError, KeyboardInterrupt])
+def test_restores_on_exception(api, fleet, exception):
+    with pytest.raises(exception), without_typha(fleet):
+        raise exception
     assert api.pods == 2
 
 
-def test_whoever_is_told_to_end_scales_it_back_first(api, fleet):
+def test_restores_on_sigterm(api, fleet):
     before = signal.getsignal(signal.SIGTERM)
     with pytest.raises(KeyboardInterrupt), without_typha(fleet):
         signal.raise_signal(signal.SIGTERM)
@@ -76,32 +76,32 @@ def test_whoever_is_told_to_end_scales_it_back_first(api, fleet):
     assert signal.getsignal(signal.SIGTERM) is before
 
 
-def test_what_a_dead_process_left_at_zero_is_scaled_back_from_its_journal(api, fleet):
+def test_restores_from_abandoned_journal(api, fleet):
     with without_typha(fleet):
         remedies = journal_of(fleet).read().remedies
     journal_of(fleet).write("unit", "calico-typha scaled to zero", remedies)
     api.update(f"{TYPHA}/scale", {"spec": {"replicas": 0}})
-    # By the next check as by the next run: it is whole before it is taken away again.
+    # The abandoned outage is healed before the replica count is read again.
     with without_typha(fleet):
         assert journal_of(fleet).read().remedies == remedies
     assert api.pods == 2
 
 
-def test_one_that_somebody_has_scaled_up_meanwhile_is_left_as_it_is(api, fleet):
+def test_preserves_concurrent_scale_up(api, fleet):
     with without_typha(fleet):
         api.replicas = api.pods = 3
     assert api.replicas == 3
 
 
-def test_pods_that_do_not_go_are_told_and_the_replicas_asked_for_again(api, fleet):
+def test_restores_after_scale_down_timeout(api, fleet):
     api.stuck = True
-    with pytest.raises(OutageError, match="not gone in time"), without_typha(fleet):
-        pytest.fail("it is not gone")
+    with pytest.raises(OutageError, match="not deleted in time"), without_typha(fleet):
+        pytest.fail("the block must not run")
     assert api.replicas == 2
 
 
-def test_nothing_is_taken_away_where_nothing_is(api, fleet):
+def test_rejects_deployment_without_replicas(api, fleet):
     api.replicas = 0
     with pytest.raises(OutageError, match="no replicas"), without_typha(fleet):
-        pytest.fail("there is nothing to lose")
+        pytest.fail("the block must not run")
     assert journal_of(fleet).read() is None

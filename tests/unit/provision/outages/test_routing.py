@@ -1,4 +1,4 @@
-"""A region's routing control is started anew: only the agents that reflect routes, or Cilium's store."""
+"""A routing outage restarts only Calico's route reflectors or Cilium's clustermesh-apiserver."""
 
 from dataclasses import replace
 
@@ -16,7 +16,7 @@ CALICO, CILIUM = "k8s-app=calico-node", "k8s-app=clustermesh-apiserver"
 
 
 class Api:
-    """A cluster of three nodes with an agent on each, the first of them a reflector; `deleted` is which went."""
+    """Three nodes with one agent each; node-1 is the reflector. `deleted` lists the nodes of deleted pods."""
 
     region = EAST
 
@@ -29,15 +29,15 @@ class Api:
         return {"metadata": metadata, "spec": {"nodeName": node, "containers": [{"name": "agent"}]}}
 
     def get(self, path, **parameters):
-        (wanted,) = parameters.values()
+        (selector,) = parameters.values()
         if path == "/api/v1/nodes":
-            return {"items": [{"metadata": {"name": name}} for name, label in self.labels.items() if label == wanted]}
+            return {"items": [{"metadata": {"name": name}} for name, label in self.labels.items() if label == selector]}
         assert path in ("/api/v1/pods", f"/api/v1/namespaces/{self.namespace}/pods")
-        found = list(map(self.agent, self.labels)) if wanted == self.selector else []
-        return {"items": found, "metadata": {"resourceVersion": "1"}}
+        items = list(map(self.agent, self.labels)) if selector == self.selector else []
+        return {"items": items, "metadata": {"resourceVersion": "1"}}
 
     def delete(self, path, *, grace_seconds):
-        assert grace_seconds  # by force, a successor would start beside it
+        assert grace_seconds  # after a force deletion, the replacement would overlap with the old pod
         self.deleted.append(path.rpartition("-on-")[2])
 
     def watch(self, *_, **__):
@@ -46,7 +46,7 @@ class Api:
 
 @pytest.fixture
 def restart(fleet, connect):
-    """Starts the routing control anew, in a mesh of that kind whose API is that double."""
+    """Return a function that injects a routing outage and returns the affected nodes."""
 
     def restart(api, cni=Cni.CALICO_BGP, **region):
         for module in (kubernetes, pods, routing):
@@ -64,21 +64,21 @@ def restart(fleet, connect):
 
 
 @pytest.mark.parametrize("namespace", ["calico-system", "kube-system"])
-def test_only_reflectors_are_started_anew(restart, namespace):
+def test_restarts_only_reflectors(restart, namespace):
     api = Api(CALICO, namespace)
     assert restart(api, route_reflector_selector="route-reflector=true", route_reflector_nodes=()) == ["node-1"]
 
 
-def test_reflectors_may_be_named(restart):
+def test_selects_reflectors_by_name(restart):
     assert restart(Api(CALICO, "calico-system"), route_reflector_nodes=("node-2",)) == ["node-2"]
 
 
-def test_every_copy_of_the_store_is_started_anew(restart):
+def test_restarts_all_clustermesh_apiservers(restart):
     assert restart(Api(CILIUM, "kube-system"), Cni.CILIUM_CLUSTERMESH) == ["node-1", "node-2", "node-3"]
 
 
-def test_without_a_part_in_the_mesh_nothing_is_done(restart):
+def test_fails_without_control_plane_pods(restart):
     api = Api(CILIUM, "kube-system")
-    with pytest.raises(OutageError, match="no part in the mesh"):
+    with pytest.raises(OutageError, match="no mesh control plane pods"):
         restart(api, Cni.CALICO_BGP)
     assert api.deleted == []

@@ -1,4 +1,4 @@
-"""Attach takes clusters as they are, and says plainly which one it cannot use and why."""
+"""The attach provider: the fleet that it builds, and its errors for unusable clusters."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ CLOUD = Path(__file__).parents[3] / "recordings" / "aws-calico" / "facts" / "net
 
 
 class ApiServer:
-    """As much of an API server as attach asks of one, with a certificate of its own."""
+    """A minimal API server with a self-signed certificate."""
 
     def __init__(
         self,
@@ -44,19 +44,19 @@ class ApiServer:
         status: int = 200,
         nodes_status: int = 200,
         cni: Cni = Cni.CALICO_BGP,
-        follows: str = "",
+        remote_cluster: str = "",
         version: str = "v1.31.4",
     ) -> None:
-        def answer(handler: BaseHTTPRequestHandler) -> None:
-            known = {
+        def respond(handler: BaseHTTPRequestHandler) -> None:
+            routes = {
                 "/api/v1/namespaces/kube-system": (status, {"metadata": {"uid": uid}}),
                 "/version": (200, {"gitVersion": version}),
                 f"/apis/{CNI_GROUPS[cni]}": (200, {"kind": "APIResourceList"}),
                 "/api/v1/nodes": (nodes_status, {"items": [_node(uid)]}),
             }
-            if follows:
-                known[FOLLOWED[-1]] = (200, {"items": [{"metadata": {"name": follows}}]})
-            code, body = known.get(handler.path, (404, {}))
+            if remote_cluster:
+                routes[FOLLOWED[-1]] = (200, {"items": [{"metadata": {"name": remote_cluster}}]})
+            code, body = routes.get(handler.path, (404, {}))
             if code != 200:
                 body = {"kind": "Status", "message": f"the server says {code}"}
             data = json.dumps(body).encode()
@@ -66,7 +66,7 @@ class ApiServer:
             handler.end_headers()
             handler.wfile.write(data)
 
-        handler = type("Handler", (BaseHTTPRequestHandler,), {"do_GET": answer, "log_message": lambda *_: None})
+        handler = type("Handler", (BaseHTTPRequestHandler,), {"do_GET": respond, "log_message": lambda *_: None})
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
         self.certificate = _certificate(folder / f"{self._server.server_port}.pem")
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -122,7 +122,7 @@ def _certificate(path: Path) -> Path:
 
 
 def attached(profile: str) -> Environment:
-    """The environment of a lab, as one that somebody else brought up."""
+    """Return a lab profile's environment with the attach provider."""
     return Environment.model_validate(lab_environment(profile).model_dump(by_alias=True, exclude={"provider"}))
 
 
@@ -132,23 +132,23 @@ Attach = Callable[..., Fleet]
 
 @pytest.fixture
 def attach(tmp_path: Path) -> Iterator[Attach]:
-    """Bring up an environment of three API servers; each may be spoilt, and the kubeconfig may point elsewhere."""
+    """Return a function that attaches to three fake API servers, with per-region overrides of behaviour, URL and CA."""
     with ExitStack() as stack:
 
         def up(
-            described: Environment = ATTACHED,
+            template: Environment = ATTACHED,
             *,
-            spoilt: dict[str, dict[str, object]] | None = None,
+            overrides: dict[str, dict[str, object]] | None = None,
             urls: dict[str, str] | None = None,
             trust: dict[str, str] | None = None,
             **settings: object,
         ) -> Fleet:
-            cni = described.cni.kind
-            regions = [region.name for region in described.regions]
+            cni = template.cni.kind
+            regions = [region.name for region in template.regions]
             servers = {
                 region: stack.enter_context(
                     ApiServer(
-                        tmp_path, **({"uid": f"uid-{region}", "cni": cni} | (spoilt or {}).get(region, {}))
+                        tmp_path, **({"uid": f"uid-{region}", "cni": cni} | (overrides or {}).get(region, {}))
                     ).running()
                 )
                 for region in regions
@@ -173,14 +173,14 @@ def attach(tmp_path: Path) -> Iterator[Attach]:
             }
             path = tmp_path / "kubeconfig"
             path.write_text(yaml.safe_dump(kubeconfig))
-            base = described.model_dump(by_alias=True) | {"name": "prod", "kubeconfig": path}
+            base = template.model_dump(by_alias=True) | {"name": "prod", "kubeconfig": path}
             environment = Environment.model_validate(base | settings)
             return provider_for(environment).up(environment, folder=tmp_path, progress=NoProgress())
 
         yield up
 
 
-def test_three_clusters_become_a_fleet(attach: Attach, tmp_path: Path) -> None:
+def test_builds_fleet(attach: Attach, tmp_path: Path) -> None:
     fleet = attach(probes={"image": "registry.example/python:3.12", "namespace": "probing", "pull_secret": "registry"})
     assert fleet.provider == "attach"
     assert [(handle.region, handle.context) for handle in fleet.clusters] == [(name, name) for name in REGIONS]
@@ -191,10 +191,10 @@ def test_three_clusters_become_a_fleet(attach: Attach, tmp_path: Path) -> None:
 
 
 def test_capabilities_follow_the_environment_file(attach: Attach) -> None:
-    least = {"egress": None, "database": None, "policy": None, "probes": {"host_network": False}}
-    assert attach(**least).capabilities == {Capability.BGP, Capability.FEDERATION}
-    most = {"outside": {"command": ["ssh", "vantage"]}, "ssh": {"user": "ubuntu"}, "probes": {"capture": True}}
-    assert attach(**most).capabilities == {
+    minimal = {"egress": None, "database": None, "policy": None, "probes": {"host_network": False}}
+    assert attach(**minimal).capabilities == {Capability.BGP, Capability.FEDERATION}
+    full = {"outside": {"command": ["ssh", "vantage"]}, "ssh": {"user": "ubuntu"}, "probes": {"capture": True}}
+    assert attach(**full).capabilities == {
         Capability.BGP,
         Capability.NODE_PROBES,
         Capability.PACKET_CAPTURE,
@@ -208,42 +208,42 @@ def test_capabilities_follow_the_environment_file(attach: Attach) -> None:
     }
 
 
-def test_a_cluster_mesh_is_a_federation(attach: Attach) -> None:
-    """What MESH-CP asks of the clusters' stores needs this, and would not apply to any real mesh without it."""
+def test_cluster_mesh_implies_federation(attach: Attach) -> None:
+    """Without this capability, the MESH-CP kvstore requirements would apply to no real Cluster Mesh."""
     assert {Capability.TUNNEL_MAP, Capability.FEDERATION} <= attach(attached("azure-cilium")).capabilities
 
 
-def test_nothing_is_beyond_attach(attach: Attach, tmp_path: Path) -> None:
-    """A capability that no attached environment has would quietly exempt every real one from what needs it."""
+def test_supports_every_capability(attach: Attach, tmp_path: Path) -> None:
+    """A lab-only capability would silently exempt real environments from the checks that need it."""
     access = {"user": "verifier", "ca_file": str(tmp_path / "ca.crt"), "password_file": str(tmp_path / "password")}
-    most = attach(
+    full = attach(
         outside={"command": ["ssh", "vantage"]},
         ssh={"user": "ubuntu"},
         probes={"capture": True},
         database={"access": access},
         underlay={"cloud_facts": str(CLOUD)},
     )
-    had = allow_disruption(most, "prod").effective_capabilities | attach(attached("azure-cilium")).capabilities
-    had |= attach(cni={"kind": "native"}).capabilities
-    assert set(Capability) == had
+    available = allow_disruption(full, "prod").effective_capabilities | attach(attached("azure-cilium")).capabilities
+    available |= attach(cni={"kind": "native"}).capabilities
+    assert set(Capability) == available
 
 
-def test_federation_is_declared_and_not_detected(attach: Attach) -> None:
-    calico, federated = {"kind": "calico-bgp"}, {"us-east-2": {"follows": "us-east-1"}}
+def test_federation_must_be_declared(attach: Attach) -> None:
+    calico, federated = {"kind": "calico-bgp"}, {"us-east-2": {"remote_cluster": "us-east-1"}}
     assert Capability.FEDERATION in attach(cni=calico | {"federation": True}).capabilities
     assert Capability.FEDERATION not in attach(cni=calico).capabilities
-    assert Capability.FEDERATION not in attach(cni=calico | {"federation": False}, spoilt=federated).capabilities
+    assert Capability.FEDERATION not in attach(cni=calico | {"federation": False}, overrides=federated).capabilities
     with pytest.raises(ProvisionError, match=r"set cni\.federation: true"):
-        attach(cni=calico, spoilt=federated)
+        attach(cni=calico, overrides=federated)
 
 
-def test_reports_say_which_kubernetes_it_was(attach: Attach) -> None:
+def test_reports_kubernetes_versions(attach: Attach) -> None:
     assert attach().kubernetes == "v1.31.4"
-    older = attach(spoilt={"us-east-2": {"version": "v1.30.9+k3s1"}})
+    older = attach(overrides={"us-east-2": {"version": "v1.30.9+k3s1"}})
     assert older.kubernetes == "v1.31.4 in us-east-1 and us-west-1; v1.30.9+k3s1 in us-east-2"
 
 
-def test_the_database_is_logged_in_to_as_the_file_says(attach: Attach, tmp_path: Path) -> None:
+def test_database_access(attach: Attach, tmp_path: Path) -> None:
     access = {
         "user": "verifier",
         "ca_file": str(tmp_path / "ca.crt"),
@@ -261,19 +261,19 @@ def test_the_database_is_logged_in_to_as_the_file_says(attach: Attach, tmp_path:
     assert attach().database is None
 
 
-def test_operators_are_where_the_suite_runs(attach: Attach) -> None:
+def test_runner_is_admin_vantage_point(attach: Attach) -> None:
     assert attach().outposts == (Outpost(Stand.OPERATOR, "this machine", ()),)
 
 
-def test_the_outside_is_where_the_file_says(attach: Attach) -> None:
+def test_external_vantage_point(attach: Attach) -> None:
     fleet = attach(outside={"command": ["ssh", "vantage"], "address": "198.51.100.66"})
     assert fleet.outposts[1:] == (
         Outpost(Stand.INTERNET, "outside", ("ssh", "vantage"), address=IPv4Address("198.51.100.66")),
     )
 
 
-def test_every_node_is_reached_by_ssh(attach: Attach) -> None:
-    nodes = [outpost for outpost in attach(ssh={"user": "ubuntu"}).outposts if outpost.stand is Stand.NODE]
+def test_node_vantage_points_use_ssh(attach: Attach) -> None:
+    nodes = [point for point in attach(ssh={"user": "ubuntu"}).outposts if point.stand is Stand.NODE]
     assert [(node.region, node.name, str(node.address)) for node in nodes] == [
         (region, f"node-of-uid-{region}", "10.0.1.7") for region in REGIONS
     ]
@@ -281,79 +281,79 @@ def test_every_node_is_reached_by_ssh(attach: Attach) -> None:
     assert nodes[0].command[-4:] == ("ubuntu@10.0.1.7", "sudo", "-n", "--")
 
 
-def test_a_cluster_that_does_not_tell_its_nodes_is_explained(attach: Attach) -> None:
+def test_reports_forbidden_node_list(attach: Attach) -> None:
     with pytest.raises(UnreachableError, match=r"(?s)RBAC permission is missing.*GET /api/v1/nodes"):
-        attach(ssh={"user": "ubuntu"}, spoilt={"us-east-2": {"nodes_status": 403}})
+        attach(ssh={"user": "ubuntu"}, overrides={"us-east-2": {"nodes_status": 403}})
 
 
-def test_leave_to_disrupt_must_name_the_environment(attach: Attach) -> None:
+def test_allow_disruption_requires_environment_name(attach: Attach) -> None:
     fleet = attach()
     with pytest.raises(ProvisionError, match="for another environment"):
         allow_disruption(fleet, "staging")
     assert Capability.DISRUPTION in allow_disruption(fleet, "prod").capabilities
 
 
-def test_the_cloud_says_what_is_in_the_file(attach: Attach) -> None:
+def test_reads_cloud_facts_file(attach: Attach) -> None:
     networks = provider_for(ATTACHED).networks(attach(underlay={"cloud_facts": str(CLOUD)}))
     assert [network.region for network in networks.networks] == list(REGIONS)
     assert not networks.gaps
 
 
-def test_without_a_file_the_cloud_is_a_gap_for_every_region(attach: Attach) -> None:
+def test_no_cloud_facts_yields_gap_per_region(attach: Attach) -> None:
     fleet = attach()
     networks = provider_for(ATTACHED).networks(fleet)
     assert networks.networks == ()
-    assert networks.gaps[0] == Gap("us-east-1", "network and subnets", "the environment file names no cloud_facts")
+    assert networks.gaps[0] == Gap("us-east-1", "VPC and subnets", "underlay.cloud_facts is not set")
     assert len(networks.gaps) == 3
 
 
-def test_two_contexts_of_one_cluster_are_refused(attach: Attach) -> None:
-    with pytest.raises(ProvisionError, match=r"us-east-1 and us-west-1 are one and the same cluster"):
-        attach(spoilt={"us-west-1": {"uid": "uid-us-east-1"}})
+def test_rejects_duplicate_cluster(attach: Attach) -> None:
+    with pytest.raises(ProvisionError, match=r"us-east-1 and us-west-1 are the same cluster"):
+        attach(overrides={"us-west-1": {"uid": "uid-us-east-1"}})
 
 
 @pytest.mark.parametrize(
-    ("status", "said"),
+    ("status", "message"),
     [
         (401, "does not accept the credentials"),
         (403, "meshproof rbac FILE"),
         (503, "503 Service Unavailable: the server says 503"),
     ],
 )
-def test_an_answer_that_refuses_is_explained(attach: Attach, status: int, said: str) -> None:
+def test_explains_error_status(attach: Attach, status: int, message: str) -> None:
     with pytest.raises(UnreachableError) as caught:
-        attach(spoilt={"us-east-2": {"status": status}})
-    assert said in str(caught.value)
+        attach(overrides={"us-east-2": {"status": status}})
+    assert message in str(caught.value)
     assert caught.value.where.startswith("us-east-2 (https://127.0.0.1:")
 
 
-def test_a_server_that_is_not_there_is_explained(attach: Attach) -> None:
+def test_reports_unreachable_server(attach: Attach) -> None:
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))  # bound and not listening: a connection is refused
-        with pytest.raises(UnreachableError, match=r"us-west-1 .*: the API server does not answer"):
+        with pytest.raises(UnreachableError, match=r"us-west-1 .*: the API server is unreachable"):
             attach(urls={"us-west-1": f"https://127.0.0.1:{unused.getsockname()[1]}"})
 
 
-def test_a_certificate_of_somebody_else_is_not_trusted(attach: Attach) -> None:
+def test_rejects_untrusted_certificate(attach: Attach) -> None:
     with pytest.raises(UnreachableError, match=r"us-east-1 .*: the API server's certificate cannot be trusted"):
         attach(trust={"us-east-1": "us-east-2"})
 
 
-def test_a_cluster_without_the_planned_cni_is_refused(attach: Attach) -> None:
+def test_rejects_cni_mismatch(attach: Attach) -> None:
     with pytest.raises(ProvisionError, match=r"us-east-2 .*: the cluster has no Calico"):
-        attach(spoilt={"us-east-2": {"cni": Cni.CILIUM_CLUSTERMESH}})
+        attach(overrides={"us-east-2": {"cni": Cni.CILIUM_CLUSTERMESH}})
 
 
-def test_all_clusters_that_cannot_be_used_are_told(attach: Attach) -> None:
+def test_reports_all_unusable_clusters(attach: Attach) -> None:
     with pytest.raises(ProvisionError) as caught:
-        attach(spoilt={"us-east-1": {"status": 401}, "us-west-1": {"status": 403}})
+        attach(overrides={"us-east-1": {"status": 401}, "us-west-1": {"status": 403}})
     text = str(caught.value)
     assert text.startswith("2 of 3 clusters cannot be used")
     assert "us-east-1 (" in text
     assert "us-west-1 (" in text
 
 
-def test_down_leaves_other_peoples_clusters_alone(attach: Attach) -> None:
+def test_down_is_idempotent(attach: Attach) -> None:
     fleet = attach()
     provider = provider_for(ATTACHED)
     provider.down(fleet)
