@@ -137,7 +137,7 @@ def _source(value: Any) -> IPv4Network:
 
 def _port_range(value: Any) -> tuple[int, int]:
     advice = f"a port from 1 to {LAST_PORT}, like 22, or a range of them, like 30000-32767"
-    if isinstance(value, tuple | list) and len(value) == 2:
+    if isinstance(value, tuple | list) and [type(port) for port in value] == [int, int]:
         first, last = value
     elif isinstance(value, int) and not isinstance(value, bool):
         first = last = value

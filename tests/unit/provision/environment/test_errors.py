@@ -247,6 +247,7 @@ MISTAKES = [
     ErrorCase("port over 65535", "30000-32767", "30000-99999" + CLOSED, "underlay.open_ports[2]", "30000-99999", "from 1 to 65535"),
     ErrorCase("ports backwards", "30000-32767", "32767-30000" + CLOSED, "underlay.open_ports[2]", "32767-30000", "30000-32767"),
     ErrorCase("ports in words", "30000-32767", "nodeports" + CLOSED, "underlay.open_ports[2]", "nodeports", "like 30000-32767"),
+    ErrorCase("port pair of strings", "30000-32767", "[a, b]" + CLOSED, "underlay.open_ports[2]", "['a', 'b']", "like 30000-32767"),
     ErrorCase("ports twice", "30000-32767", "6000-7000" + CLOSED, "underlay.open_ports[2]", "6000-7000", "each port once"),
     ErrorCase("unknown key of the underlay", "  cloud: aws", "  cloud: aws\n  path-mtu: 1500" + HERE, "underlay.path-mtu", "1500", "path_mtu?"),
     ErrorCase("outside without command", "  command: [ssh, probe@vantage.example]\n", "", "outside.command", None, "the command prefix"),
