@@ -1,4 +1,4 @@
-"""What network policy says, and what it does."""
+"""Facts about network policy: the objects in each cluster and the results of connection probes."""
 
 from __future__ import annotations
 
@@ -14,13 +14,12 @@ LabelPairs = tuple[tuple[str, str], ...]
 
 @dataclass(frozen=True)
 class PolicyObject:
-    """A policy, a tier, a network set or a host endpoint, as the API holds it.
+    """A policy, tier, network set or host endpoint as stored in the API.
 
     Attributes:
-        kind: the API's ("GlobalNetworkPolicy", "NetworkPolicy", "CiliumClusterwideNetworkPolicy", "Tier", ...).
-        api_version: group and version; NetworkPolicy is a kind of two groups.
-        namespace: "" for kinds without one.
-        document: the whole object as JSON text, without status and managed fields.
+        api_version: group and version; both Kubernetes and Calico define a kind NetworkPolicy.
+        namespace: "" for cluster-scoped kinds.
+        document: the object as JSON, without status and managed fields.
     """
 
     region: str
@@ -33,11 +32,11 @@ class PolicyObject:
 
 @dataclass(frozen=True)
 class PolicyEndpoint:
-    """A pod as policy sees it.
+    """The attributes of a pod that a policy can match.
 
     Attributes:
-        ports: name, protocol ("TCP") and number of its containers' ports.
-        template_labels: labels of the pod template of its owner; None when it has no owner that could be read.
+        ports: (name, protocol, number) of each container port.
+        template_labels: labels of its StatefulSet's pod template; None if no template was read.
     """
 
     region: str
@@ -73,13 +72,12 @@ class LabelledAccount:
 
 @dataclass(frozen=True)
 class NamedService:
-    """A Service, which rules of policies may name.
+    """A Service that a policy rule can reference.
 
     Attributes:
-        labels: its own.
-        selector: None for one whose backends are not pods that it picks: the API server's.
-        address: its cluster IP, None for one without.
-        ports: protocol, port, and the port of its pods: a number, or the name that their containers give to it.
+        selector: None for a Service without one, such as `default/kubernetes`.
+        address: the cluster IP; None if headless.
+        ports: (protocol, port, targetPort), where targetPort is a number or a name.
     """
 
     region: str
@@ -93,11 +91,11 @@ class NamedService:
 
 @dataclass(frozen=True)
 class Admission:
-    """What the API server says to a policy that is offered to it once more, as a dry run.
+    """The result of a server-side dry run of a policy.
 
     Attributes:
-        accepted: None when it could not be asked.
-        dropped: fields (dotted paths) that came back missing.
+        accepted: None if the dry run could not be made.
+        dropped: dotted paths of the fields that the API server pruned.
     """
 
     region: str
@@ -111,14 +109,14 @@ class Admission:
 
 @dataclass(frozen=True)
 class RemoteKnowledge:
-    """What a cluster's policy engine knows of the pods of another cluster.
+    """A policy engine's view of the pods of a remote cluster.
 
     Attributes:
-        region: whose engine; `node` whose agent, "" where the cluster knows as a whole.
-        remote: the other region.
+        node: the node of a Cilium agent; "" for a cluster-wide view.
+        remote: the remote region.
         source: "federation", "network-set" or "identity".
-        in_sync: the engine says that it knows all of them; None when it does not tell.
-        networks: addresses that it knows.
+        in_sync: the sync status that the engine reports, if any.
+        networks: CIDRs that the engine attributes to the remote database pods.
     """
 
     region: str
@@ -132,12 +130,11 @@ class RemoteKnowledge:
 
 @dataclass(frozen=True)
 class Policies:
-    """What is said: policy objects of all clusters, and everything that gives them their meaning.
+    """The policy objects of all clusters and the objects that they select.
 
     Attributes:
-        settings: region, key and value of settings that change what policies mean ("policy-default-local-cluster",
-            "enable-policy", "defaultEndpointToHostAction", "version").
-        transient: addresses of the pods that `endpoints` leaves out: terminating ones, and those that probe policy.
+        settings: (region, key, value) of CNI settings that affect evaluation, such as "enable-policy".
+        transient: addresses of the terminating pods and test pods, which `endpoints` omits.
     """
 
     objects: tuple[PolicyObject, ...]
@@ -153,47 +150,47 @@ class Policies:
 
 
 class Way(str, Enum):
-    """How a flow was tried."""
+    """How a flow was probed."""
 
     DIRECT = "direct"
-    """From pod to pod, by the pod's own address."""
+    """From a pod to the target's own address."""
 
     NODE = "node"
-    """From a node's own network to a pod."""
+    """From a node's host network to a pod."""
 
     NODE_PORT = "node-port"
-    """Through a port of a node that leads to the pod."""
+    """Through a NodePort Service."""
 
     SPOOFED = "spoofed"
-    """With the source address of a database pod, to somebody whom everybody reaches (crafted packets)."""
+    """With a database pod's source address, to an unrestricted probe pod."""
 
     FRAGMENTED = "fragmented"
     """In IP fragments."""
 
     LABELLED_LATER = "labelled-later"
-    """To a pod that got its label while it ran; before and after tell the two apart in `detail`."""
+    """To a pod that was labelled while running; `detail` starts with "before" or "after"."""
 
     ESTABLISHED = "established"
-    """Over a connection that was there before the policy took hold of the pod."""
+    """Over a connection that was established before the policy selected the pod."""
 
     AFTER_RESTART = "after-restart"
-    """To a pod that was made anew."""
+    """To a recreated pod."""
 
 
 class Party(str, Enum):
-    """Who takes part in trials."""
+    """The kind of a probe's source or target."""
 
     ROLE = "role"
-    """A pod of ours that wears a role's labels."""
+    """A test pod with the labels of a role."""
 
     STRANGER = "no-role"
-    """A pod of ours without the labels of any role."""
+    """A test pod without role labels."""
 
     MEMBER = "member"
-    """A pod of the database itself. It is knocked at from outside only."""
+    """A workload pod of a role. It is only the target of TCP connect probes."""
 
     NODE = "node"
-    """A node's own network."""
+    """A node's host network."""
 
     DNS = "dns"
     """The DNS server of a cluster."""
@@ -207,12 +204,12 @@ class Party(str, Enum):
 
 @dataclass(frozen=True)
 class Participant:
-    """An end of flows that were tried.
+    """A source or target of probes.
 
     Attributes:
-        role: the plan's name for it, for parties of a role and members; else "".
-        listening: ports with a listener of ours behind them, as (protocol, port); others answer with a refusal.
-        healthy: the listeners answered on loopback before and after; False means that nothing follows from silence.
+        role: its role in the policy intent, or "".
+        listening: (protocol, port) of each test listener.
+        healthy: its loopback self-check passed before and after probing. If False, a timeout proves nothing.
     """
 
     region: str
@@ -228,15 +225,14 @@ class Participant:
 
 @dataclass(frozen=True, slots=True)
 class FlowTrial:
-    """One new connection (or datagram) that was tried.
+    """The result of one connection attempt or datagram.
 
     Attributes:
         source: index into `Enforcement.participants`; `target` likewise.
         protocol: "TCP", "UDP", "SCTP" or "ICMP".
-        port: of the destination, 0 for ICMP.
-        heard: whether the target's listener saw it; None where it has no listener of ours, or could not be asked.
-        control: a flow from the same source to the same target that must pass, passed before and after; None where
-            there is none: a silence then proves nothing.
+        port: the destination port; 0 for ICMP.
+        received: whether the target's listener recorded it; None if there is no listener or it could not be queried.
+        control: whether the positive controls passed before and after; None if there are none.
     """
 
     source: int
@@ -252,15 +248,14 @@ class FlowTrial:
 
 @dataclass(frozen=True)
 class Sweep:
-    """All ports of one target, tried from one source.
+    """A port scan of one target from one source.
 
     Attributes:
         source: index into `Enforcement.participants`; `target` likewise.
-        first: of the ports that were tried; `last` likewise.
-        ports: those that were tried, when not all between these two were.
-        reached: ports that answered in any way, a refusal by the target included: policy let them through.
-        undecided: ports of which nothing can be said.
-        seconds: how long it took.
+        first: start of the port range, which includes `last`.
+        ports: the sampled ports; empty if the entire range was scanned.
+        reached: ports that responded. A TCP reset counts, since the SYN passed the policy.
+        undecided: ports with a probe error.
     """
 
     source: int
@@ -279,7 +274,7 @@ class WitnessProbe:
     """The probe of a flow that a rule allows and the intent does not list.
 
     Attributes:
-        region: of the rule.
+        region: the cluster that has the rule.
         direction: "ingress" or "egress" of the database pod.
         rule: its path ("gnp/name/ingress/0").
         internal: the peer has the database's label too.
@@ -297,11 +292,10 @@ class WitnessProbe:
 
 @dataclass(frozen=True)
 class Enforcement:
-    """What is done: flows that were tried, between pods that wear the roles' labels and others.
+    """The results of probing policy enforcement with test pods.
 
     Attributes:
-        ipv6: regions where pods have IPv6 addresses of their own, over which nothing is tried; None where that is
-            not known.
+        ipv6: regions whose pods have IPv6 addresses, which are not probed; None if unknown.
     """
 
     participants: tuple[Participant, ...]

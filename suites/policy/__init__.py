@@ -1,1 +1,1 @@
-"""Policy: what its objects say, what is done, and what was meant."""
+"""Network policy checks (NET-POL)."""

@@ -8,31 +8,74 @@ requirements:
     title: Pods without a role reach each other between clusters on the probed TCP and UDP ports.
     severity: critical
     needs: [policy]
+    method:
+      observation: >-
+        Sends TCP and UDP probes between test pods without role labels, for each ordered pair of regions, on the
+        declared database ports and port 5432.
+      met: Every region pair has a successful probe, and no probe is blocked.
+      violated: >-
+        A probe is blocked, and either the policy objects deny it or other traffic passes between the same nodes.
+      inconclusive: A region pair has no result, or no traffic at all passes between two nodes.
+    remedy: Find the network policy or host firewall rule that applies to pods without a role, and narrow it.
     layer: policy
     symptom_of: [pod-traffic-loss]
     # If unrelated pods cannot connect either, the database's policy is not the cause.
     explains: [declared-flows-denied, NET-POL-017]
 
   NET-POL-002:
-    title: Database pods carry their region's label from the pod template on.
+    title: Database pods and their pod templates have the role and region labels.
     severity: critical
     needs: [database-pods]
+    method:
+      observation: >-
+        Reads the labels of the planned database pods and of their StatefulSet's pod template. Does not apply if
+        `policy.region_label` is empty.
+      met: >-
+        Every pod and template has the database role's label, and the region label with the region's name as its value.
+      violated: One of these labels is missing or has another value.
+      inconclusive: Pods or a template could not be read, or a region has no database pod.
+    remedy: >-
+      Check `policy.region_label` and `policy.roles` in the environment file. If the file is correct, add the labels to
+      `spec.template.metadata.labels` of each region's StatefulSet and recreate the pods.
     layer: policy
     causes: [database-outage]
     explains: [declared-flows-denied, undeclared-flows-allowed, NET-POL-004, NET-POL-016]
 
   NET-POL-003:
-    title: No evaluated policy or rule is void because its selectors contradict themselves.
+    title: No evaluated policy or rule has unsatisfiable selectors.
     severity: critical
     needs: [policy]
+    method:
+      observation: >-
+        Reads the policies of every cluster and solves their selectors, including the labels that the engine adds
+        implicitly.
+      met: >-
+        No policy or rule is unsatisfiable. Rules without effect for another reason, such as shadowing, produce a
+        remark.
+      violated: No label set can satisfy a policy or rule, for example because it requires two values for one label.
+      inconclusive: Policies could not be read or evaluated, or there are none.
+    remedy: >-
+      To match any of several values, use a set, as in `geography in {"us-east-2", "us-west-1"}`, or `||` instead of
+      `&&`.
     layer: policy
     causes: [database-outage]
     explains: [declared-flows-denied, undeclared-flows-allowed, NET-POL-004, NET-POL-014]
 
   NET-POL-004:
-    title: No evaluated policy or rule with satisfiable selectors lacks a matching endpoint, set or declared role.
+    title: Every evaluated policy and rule with satisfiable selectors matches an endpoint, network set or declared role.
     severity: normal
     needs: [policy]
+    method:
+      observation: >-
+        Matches the selectors of all policies against existing endpoints, network sets and a placeholder pod for each
+        declared role. Policies in the test namespace are evaluated as if the test pods existed.
+      met: Every satisfiable policy and rule has a match.
+      violated: A satisfiable policy or rule matches nothing.
+      inconclusive: >-
+        There are no policies, one cannot be evaluated, or policies or the objects that they select could not be read.
+    remedy: >-
+      Compare the selector with the labels of the intended pods (`kubectl get pods -A --show-labels`). Correct it, or
+      delete the rule.
     layer: policy
     causes: [database-outage]
     explains: [declared-flows-denied, undeclared-flows-allowed]
@@ -41,6 +84,19 @@ requirements:
     title: Database pods reach each other between regions on the declared SQL and RPC ports.
     severity: blocker
     needs: [policy]
+    method:
+      observation: >-
+        Opens TCP connections from database test pods to test pods and database pods of other regions, on each port that
+        `policy.allow` declares between database pods except the HTTP port.
+      met: Every ordered region pair connects on every such port, and no probe is blocked.
+      violated: >-
+        A probe is blocked, and either the policy objects deny it or other traffic passes between the same nodes.
+      inconclusive: >-
+        A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not
+        be read, or policy treats the test pods differently from the database pods.
+    remedy: >-
+      Allow the ports in every cluster, for ingress and egress, between the database pods of all regions. The policy
+      engine must be able to identify remote pods (NET-POL-016).
     layer: policy
     symptom_of: [cross-region-flows-denied]
     causes: [database-outage]
@@ -49,6 +105,19 @@ requirements:
     title: Database pods reach each other between regions on the declared HTTP port.
     severity: critical
     needs: [policy]
+    method:
+      observation: >-
+        Opens TCP connections from database test pods to test pods and database pods of other regions on the HTTP port,
+        if `policy.allow` declares it.
+      met: Every ordered region pair connects, and no probe is blocked.
+      violated: >-
+        A probe is blocked, and either the policy objects deny it or other traffic passes between the same nodes.
+      inconclusive: >-
+        A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not
+        be read, or policy treats the test pods differently from the database pods.
+    remedy: >-
+      Allow the HTTP port in every cluster, for ingress and egress, between the database pods of all regions. The policy
+      engine must be able to identify remote pods (NET-POL-016).
     layer: policy
     symptom_of: [cross-region-flows-denied]
     # The HTTP port carries no SQL.
@@ -58,6 +127,20 @@ requirements:
     title: Between database pods, ingress and egress policy each allow only the declared ports.
     severity: critical
     needs: [policy]
+    method:
+      observation: >-
+        Subtracts `policy.allow` from the flows that the rules allow between database pods, for ingress and egress
+        separately. Probes adjacent and well-known ports between database test pods over TCP, UDP and, if available,
+        SCTP, sends ICMP echoes, and scans ports as set by `--policy-sweep`.
+      met: No rule allows an undeclared flow, and every undeclared probe is denied while its positive controls pass.
+      violated: The policies allow an undeclared flow, or a probe or scan reaches an undeclared port.
+      inconclusive: >-
+        A required probe is missing, a positive control failed, pods have IPv6 addresses, a relevant object is unread or
+        not modelled, or policy treats the test pods differently from the database pods. The same applies to an
+        incomplete scan.
+    remedy: >-
+      If the flow is intended, declare it in `policy.allow`. Otherwise, list protocol and ports in each rule of a policy
+      that covers ingress and egress, and check that no earlier tier or policy allows all traffic.
     layer: policy
     affects_service: false
     symptom_of: [undeclared-flows-allowed]
@@ -66,14 +149,38 @@ requirements:
     title: Database pods of one region reach each other on the declared ports.
     severity: blocker
     needs: [policy]
+    method:
+      observation: >-
+        Opens TCP connections from database test pods to database pods of the same region, and to existing pods of the
+        other roles that `policy.allow` lets the database reach.
+      met: Database pods connect on every declared port in every region, and no probe is blocked.
+      violated: >-
+        A probe is blocked, and either the policy objects deny it or other traffic passes between the same nodes.
+      inconclusive: >-
+        A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not
+        be read, or policy treats the test pods differently from the database pods.
+    remedy: >-
+      Allow the database pods of the local region and the database's dependencies. A rule that selects only the other
+      regions excludes them.
     layer: policy
     symptom_of: [declared-flows-denied]
     causes: [database-outage]
 
   NET-POL-009:
-    title: Database pods can still ask their cluster's DNS, over UDP and TCP.
+    title: Database pods reach their cluster DNS over UDP and TCP.
     severity: blocker
     needs: [policy]
+    method:
+      observation: Sends DNS queries from database test pods to their cluster's DNS Service over UDP and TCP.
+      met: Both protocols reach the server in every region, and no query is blocked.
+      violated: >-
+        A probe is blocked, and either the policy objects deny it or other traffic passes between the same nodes.
+      inconclusive: >-
+        A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not
+        be read, or policy treats the test pods differently from the database pods.
+    remedy: >-
+      Allow egress on UDP and TCP 53 to the kube-dns pods in kube-system, since policy is evaluated after DNAT. With
+      NodeLocal DNSCache, also allow the Service's cluster IP and 169.254.20.10.
     layer: policy
     symptom_of: [declared-flows-denied]
     causes: [dns-failure, NET-POD-008]
@@ -82,6 +189,16 @@ requirements:
     title: Readiness probes pass under the policy.
     severity: critical
     needs: [policy, database]
+    method:
+      observation: >-
+        Reads the Ready condition of the database pods and requests their HTTP health endpoints from another pod. A
+        denied probe to a database pod is the evidence that a region enforces policy.
+      met: Every pod is Ready, every health request returns 200, and every region enforces policy.
+      violated: A pod is not Ready, or a health request fails.
+      inconclusive: Pods or their health could not be read, or a region has no database pod or no confirmed denial.
+    remedy: >-
+      If the health endpoints respond to other pods, find the host firewall rule or host policy that blocks the kubelet.
+      Otherwise, check that the pod reaches the other database pods and DNS.
     layer: service
     symptom_of: [database-outage]
 
@@ -89,6 +206,23 @@ requirements:
     title: Ingress to database pods is limited to the declared roles and ports, and to the pod's own node.
     severity: critical
     needs: [policy]
+    method:
+      observation: >-
+        Subtracts `policy.allow` from the ingress that the rules allow from non-database peers. Probes database pods
+        from pods without a role, other roles and other nodes, and also through NodePorts and with IP fragments. With
+        `probes.capture`, tests source address spoofing.
+      met: >-
+        No rule allows undeclared ingress, and every undeclared probe is denied while its positive controls pass.
+        Unreachable NodePorts and a disabled spoofing test produce a remark.
+      violated: The policies allow undeclared ingress, or an undeclared or spoofed probe arrives.
+      inconclusive: >-
+        A required probe is missing, a positive control failed, pods have IPv6 addresses, a relevant object is unread or
+        not modelled, or policy treats the test pods differently from the database pods. The same applies if the
+        NodePort test or an enabled spoofing test could not run.
+    remedy: >-
+      If the flow is intended, declare it in `policy.allow`. Otherwise, select the database pods with an Ingress policy
+      and narrow its rules to the roles' labels and ports. If a spoofed packet arrived, enable source address validation
+      in the CNI.
     layer: policy
     affects_service: false
     symptom_of: [undeclared-ingress-allowed]
@@ -97,6 +231,19 @@ requirements:
     title: Every declared client role reaches the database on its declared ports.
     severity: critical
     needs: [policy]
+    method:
+      observation: >-
+        Opens TCP connections to database pods from a test pod of each role that `policy.allow` declares as a client of
+        the database.
+      met: Every declared combination of role, region pair and port connects, and no probe is blocked.
+      violated: >-
+        A probe is blocked, and either the policy objects deny it or other traffic passes between the same nodes.
+      inconclusive: >-
+        A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not
+        be read, or policy treats the test pods differently from the database pods.
+    remedy: >-
+      Check `policy.roles` and `policy.allow` in the environment file. If the file is correct, allow ingress from the
+      client's label in every cluster that has database pods.
     layer: policy
     symptom_of: [cross-region-flows-denied]
     causes: [sql-errors, DB-FORM-018, DB-SURV-014]
@@ -105,6 +252,18 @@ requirements:
     title: Egress from database pods is limited to the declared roles and ports, and to cluster DNS.
     severity: critical
     needs: [policy]
+    method:
+      observation: >-
+        Subtracts `policy.allow` and DNS queries from the egress that the rules allow to non-database peers. Probes from
+        database test pods to pods without a role, other roles, the API server and the `egress` host, if one is set.
+      met: No rule allows undeclared egress, and every undeclared probe is denied while its positive controls pass.
+      violated: The policies allow undeclared egress, or an undeclared probe arrives.
+      inconclusive: >-
+        A required probe is missing, a positive control failed, pods have IPv6 addresses, a relevant object is unread or
+        not modelled, or policy treats the test pods differently from the database pods.
+    remedy: >-
+      If the flow is intended, declare it in `policy.allow`. Otherwise, add Egress to the types of the database's policy
+      and allow destinations by label and port.
     layer: policy
     affects_service: false
     symptom_of: [undeclared-flows-allowed]
@@ -113,6 +272,16 @@ requirements:
     title: Every cluster has ingress and egress policy that selects its region's database labels.
     severity: critical
     needs: [policy]
+    method:
+      observation: >-
+        Evaluates each cluster's policies for a pod with the planned namespace, service account and labels of its
+        database. Staged policies and the engine's enforcement mode are ignored.
+      met: In every cluster, the pod is selected for both ingress and egress.
+      violated: No policy selects the pod in one of the directions.
+      inconclusive: Policies or namespaces could not be read, or only a policy of an unmodelled kind may select the pod.
+    remedy: >-
+      Apply each region's policy in its own cluster. Its selector must match that region's database pods, and its peers
+      those of all regions.
     layer: policy
     affects_service: false
     explains: [undeclared-flows-allowed, NET-POL-004]
@@ -121,15 +290,43 @@ requirements:
     title: Policy applies to new connections to a pod that is labelled later or recreated.
     severity: normal
     needs: [policy]
+    method:
+      observation: >-
+        In each region, adds the database labels to a running test pod and recreates another. Waits up to
+        `budgets.convergence` for the denial after relabelling and `budgets.pod_ready` for allowed traffic, then
+        connects from a database test pod and from a pod without a role.
+      met: >-
+        Declared connections succeed and undeclared ones are denied. The result of a connection that was established
+        before relabelling is only a remark.
+      violated: An undeclared connection succeeds, or a declared one is blocked on a working path.
+      inconclusive: >-
+        A test could not run, a positive control failed, the pod was unreachable before relabelling, or policy treats
+        the test pods differently from the database pods.
+    remedy: Check in the log of the node's CNI agent that it receives pod and label updates.
     layer: policy
     affects_service: false
     symptom_of: [pod-traffic-loss, undeclared-ingress-allowed]
 
   NET-POL-016:
-    title: Each cluster's policy engine knows the database pods of the other clusters.
+    title: Each cluster's policy engine can identify the database pods of the other clusters.
     severity: critical
     cni: [calico, cilium]
     needs: [policy]
+    method:
+      observation: >-
+        For Calico, reads the federation status from Typha's log and the GlobalNetworkSets with the database label. For
+        Cilium, reads every agent's ipcache and remote cluster status.
+      met: >-
+        For each ordered cluster pair, federation is in sync, or the network sets or all agents have every remote
+        database pod's address.
+      violated: >-
+        A pair has no such source, a source is out of sync or lacks a database pod, or a network set lists another pod
+        as a /32.
+      inconclusive: >-
+        A source or the pods could not be read, or federation is the only source and has no status in Typha's log.
+    remedy: >-
+      Federate the endpoints (RemoteClusterConfiguration, Cluster Mesh), or maintain labelled GlobalNetworkSets of the
+      remote database pods in each cluster.
     layer: policy
     symptom_of: [route-loss]
     causes: [database-outage]
@@ -139,13 +336,32 @@ requirements:
     title: Connections that a temporary NetworkPolicy denies to test pods succeed once it is deleted.
     severity: normal
     needs: [policy, disruption]
+    method:
+      observation: >-
+        Isolates one test pod per cluster with a temporary NetworkPolicy, then deletes the policy. Probes TCP and UDP to
+        and from every region at each stage, waiting up to `budgets.convergence` for each change. Existing policies are
+        not modified.
+      met: Every connection is denied under the policy and succeeds after its deletion.
+      violated: A connection stays blocked while its positive control passes, and no other policy explains that.
+      inconclusive: >-
+        A control failed, the temporary policy did not deny a connection, another policy may deny it, or a region pair
+        was not probed.
+    remedy: Check both nodes for host firewall rules, and for stale rules or BPF maps of the CNI agent.
     layer: policy
     symptom_of: [pod-traffic-loss]
 
   NET-POL-018:
-    title: The published sample policy is recognised as one that isolates everything.
+    title: The analysis recognises that the published sample policy denies all traffic.
     severity: minor
     cni: [calico]
+    method:
+      observation: >-
+        Evaluates a built-in model of the sample policy published for multi-region CockroachDB on Calico, whose peer
+        selectors are contradictory. This self-test reads no cluster.
+      met: The analysis finds every rule dead and all ingress and egress denied, including DNS.
+      violated: The analysis gives any other result.
+      inconclusive: Does not occur.
+    remedy: Report this as a defect of meshproof.
     layer: hygiene  # a self-test of the analysis
 
   NET-POL-019:
@@ -153,6 +369,15 @@ requirements:
     severity: normal
     needs: [policy]
     cni: [cilium]
+    method:
+      observation: >-
+        Reads the `fromEndpoints` and `toEndpoints` selectors of the Cilium policies that select database pods.
+        Selectors for reserved identities are ignored.
+      met: >-
+        Every selector tests `io.cilium.k8s.policy.cluster`, and all clusters that it selects by name are in the mesh.
+      violated: A selector omits the label or selects an unknown cluster.
+      inconclusive: Policies could not be read, or there is no such selector.
+    remedy: Add `io.cilium.k8s.policy.cluster` with the intended clusters to the selector's `matchExpressions`.
     layer: policy
     causes: [database-outage]
     explains: [cross-region-flows-denied, undeclared-ingress-allowed, NET-POL-004, NET-POL-009]
@@ -162,6 +387,16 @@ requirements:
     severity: normal
     needs: [policy]
     cni: [cilium]
+    method:
+      observation: >-
+        Reads the `fromEndpoints` and `toEndpoints` selectors of the Cilium policies that select database pods.
+        Selectors for reserved identities are ignored.
+      met: >-
+        Every selector tests `io.kubernetes.pod.namespace` or a namespace label, and each namespace that it selects by
+        name exists in some cluster.
+      violated: A selector tests neither, or selects a namespace that exists in no cluster.
+      inconclusive: Policies or namespaces could not be read, or there is no such selector.
+    remedy: Add `k8s:io.kubernetes.pod.namespace` with the peers' namespaces to the selector.
     layer: policy
     causes: [database-outage]
     explains: [cross-region-flows-denied, undeclared-ingress-allowed, NET-POL-004]
@@ -170,6 +405,14 @@ requirements:
     title: Under the policy all database nodes are live and connected, and regions read each other's writes.
     severity: critical
     needs: [policy, database]
+    method:
+      observation: >-
+        Evaluates DB-FORM-001, DB-FORM-010 and DB-FORM-011. A denied probe to a database pod is the evidence that a
+        region enforces policy.
+      met: None of the three is violated or inconclusive, and every region enforces policy.
+      violated: One of the three is violated.
+      inconclusive: One of the three is inconclusive, or a region has no confirmed denial.
+    remedy: See NET-POL-005 and NET-POL-008, which name the direction, port and rule of any blocked database traffic.
     layer: service
     symptom_of: [database-outage]
 
@@ -177,6 +420,16 @@ requirements:
     title: The API accepts each policy of a supported kind in a dry run, without dropping any field.
     severity: critical
     needs: [policy]
+    method:
+      observation: >-
+        Resubmits each policy and GlobalNetworkSet with `dryRun=All` and `fieldValidation=Strict`, using its
+        last-applied configuration if present. AdminNetworkPolicy and BaselineAdminNetworkPolicy are skipped.
+      met: The API server accepts every object and returns all non-empty fields of its spec.
+      violated: The API server rejects an object with status 400 or 422, or prunes a field.
+      inconclusive: Policies could not be read, there are none, or a dry run failed for another reason, such as RBAC.
+    remedy: >-
+      Run `kubectl apply --dry-run=server --validate=strict -f FILE` to find the field. Correct it to match the
+      installed CRD, or remove it.
     layer: policy
     causes: [database-outage]
     explains: [declared-flows-denied, undeclared-flows-allowed, NET-POL-003, NET-POL-004, NET-POL-014]

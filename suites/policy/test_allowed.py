@@ -1,4 +1,4 @@
-"""Policy: what must get through gets through, over new connections."""
+"""Network policy allows the declared connections."""
 
 import pytest
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.needs("policy")
 
 
 @pytest.mark.requirement("NET-POL-001")
-def test_without_policy_every_port_is_open(plan, facts, require):
+def test_pods_without_a_role_connect(plan, facts, require):
     require(judge_baseline(plan, facts.policies, facts.enforcement))
 
 
@@ -35,7 +35,7 @@ def test_database_traffic_inside_a_region_is_allowed(plan, facts, require):
 
 
 @pytest.mark.requirement("NET-POL-009")
-def test_database_pods_can_ask_dns(plan, facts, require):
+def test_database_pods_reach_dns(plan, facts, require):
     require(judge_dns(plan, facts.policies, facts.enforcement))
 
 

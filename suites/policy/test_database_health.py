@@ -1,4 +1,4 @@
-"""Policy: the database lives under it."""
+"""The database stays healthy while network policy is enforced."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Policy: what its objects say, and what they are about."""
+"""Policy objects are valid and select the intended pods."""
 
 import pytest
 
@@ -12,13 +12,13 @@ from analysis.policy.judges.self_test import judge_sample
 
 
 @pytest.mark.requirement("NET-POL-002")
-def test_database_pods_carry_their_regions_label(plan, facts, require):
+def test_database_pods_have_region_label(plan, facts, require):
     require(judge_labels(plan, facts.policies))
 
 
 @pytest.mark.requirement("NET-POL-003")
 @pytest.mark.needs("policy")
-def test_no_selector_is_impossible(plan, facts, require):
+def test_selectors_are_satisfiable(plan, facts, require):
     require(judge_satisfiable(plan, facts.policies))
 
 
@@ -59,5 +59,5 @@ def test_selectors_name_their_namespace(plan, facts, require):
 
 @pytest.mark.requirement("NET-POL-022")
 @pytest.mark.needs("policy")
-def test_the_api_accepts_the_objects_whole(facts, require):
+def test_policies_pass_dry_run(facts, require):
     require(judge_admission(facts.policies))

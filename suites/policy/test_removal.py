@@ -1,4 +1,4 @@
-"""Policy: what is left of a policy that was deleted."""
+"""Deleting a NetworkPolicy restores connectivity."""
 
 import pytest
 
@@ -8,6 +8,6 @@ from analysis.policy.judges.removal import judge_removal
 @pytest.mark.requirement("NET-POL-017")
 @pytest.mark.needs("policy", "disruption")
 @pytest.mark.disruptive
-def test_deleting_a_policy_opens_what_it_denied(plan, facts, policy_removal, evidence, require):
+def test_policy_deletion_restores_connectivity(plan, facts, policy_removal, evidence, require):
     evidence.json("connections.json", policy_removal)
     require(judge_removal(plan, facts.policies, policy_removal))

@@ -1,4 +1,4 @@
-"""What is open between whom, as a table for whoever audits it: as it was meant, as it is said, and as it is done."""
+"""Render the intended, predicted and observed open ports of each pair of peers as a table for auditors."""
 
 from __future__ import annotations
 
@@ -14,36 +14,36 @@ from analysis.policy.judges.intent import intent_of, meant
 from analysis.policy.judges.observed import Fate, Tried
 from analysis.policy.judges.predicted import Said
 
-NOTHING = "nothing"
+NOTHING = "none"
 _HEADER = (
-    "| from | to | meant to be open | open by the objects | open in fact | tried |",
+    "| from | to | intended | predicted | observed | probes |",
     "| --- | --- | --- | --- | --- | --- |",
 )
 
 
 def openings_table(plan: Plan, policies: Policies, enforcement: Enforcement) -> str:
-    """Everything that was tried over ordinary new connections, as Markdown; rows that differ come first."""
-    said = Said(plan, policies, enforcement.participants)
-    flows = [tried for tried in flows_of(enforcement) if tried.direct]
-    rows = [_row(plan, said, pair, group) for pair, group in by_pair(flows).items()]
+    """Render all direct probes as Markdown, with mismatches first."""
+    predictor = Said(plan, policies, enforcement.participants)
+    flows = [flow for flow in flows_of(enforcement) if flow.direct]
+    rows = [_row(plan, predictor, pair, group) for pair, group in by_pair(flows).items()]
     differing = [row for row in rows if row.differs]
     return "\n".join(
         [
-            f"# What is open: {plan.name}",
+            f"# Network access: {plan.name}",
             "",
-            f"{count(len(flows), 'new connection')} and datagrams were tried between {len(enforcement.participants)} "
-            "places. A row speaks of the ports that were tried between the two.",
+            f"{count(len(flows), 'probe')} between {len(enforcement.participants)} endpoints. "
+            "Each row covers only the ports that were probed.",
             "",
             *_over_ipv6(enforcement),
-            *_told("Meant, said and done differ", differing),
-            *_told("As meant, as said", [row for row in rows if not row.differs]),
+            *_told("Mismatches", differing),
+            *_told("Consistent", [row for row in rows if not row.differs]),
         ]
     )
 
 
 @dataclass(frozen=True)
 class _Row:
-    """One line of the table. What nobody says or has read is ""."""
+    """A table row; an unspecified or unknown cell is empty."""
 
     source: str
     target: str
@@ -54,38 +54,31 @@ class _Row:
 
     @property
     def differs(self) -> bool:
-        """Whether what is meant, said and done are not all the same, as far as they are known."""
+        """Whether the known values of intended, predicted and observed disagree."""
         return len({self.meant, self.said, self.done} - {""}) > 1
 
     def __str__(self) -> str:
-        cells = (
-            self.source,
-            self.target,
-            self.meant or "not spoken of",
-            self.said or "not read",
-            self.done,
-            self.tried,
-        )
+        cells = self.source, self.target, self.meant or "unspecified", self.said or "unknown", self.done, self.tried
         return f"| {' | '.join(cells)} |"
 
 
-def _row(plan: Plan, said: Said, pair: tuple[str, str], group: list[Tried]) -> _Row:
+def _row(plan: Plan, predictor: Said, pair: tuple[str, str], group: list[Tried]) -> _Row:
     intent = intent_of(plan)
-    spoken = [(tried, wanted) for tried in group if (wanted := meant(intent, tried)) is not None]
-    decided = [(tried, decision) for tried in group if (decision := said.decide(tried)) is not None]
+    specified = [(flow, allowed) for flow in group if (allowed := meant(intent, flow)) is not None]
+    decided = [(flow, decision) for flow in group if (decision := predictor.decide(flow)) is not None]
     return _Row(
         *pair,
-        meant=_ports(tried for tried, wanted in spoken if wanted) if spoken else "",
-        said=_ports(tried for tried, decision in decided if decision.allowed) if decided else "",
-        done=_ports(tried for tried in group if tried.fate is Fate.PASSED),
+        meant=_ports(flow for flow, allowed in specified if allowed) if specified else "",
+        said=_ports(flow for flow, decision in decided if decision.allowed) if decided else "",
+        done=_ports(flow for flow in group if flow.fate is Fate.PASSED),
         tried=f"{len(group)}{_unclear(group)}",
     )
 
 
 def _over_ipv6(enforcement: Enforcement) -> Iterator[str]:
     if enforcement.ipv6 is not None:
-        where = f"pods of {listed(enforcement.ipv6)} have" if enforcement.ipv6 else "No pod has"
-        yield from (f"{where[0].upper()}{where[1:]} IPv6 addresses, and nothing was tried over IPv6.", "")
+        pods = f"Pods of {listed(enforcement.ipv6)} have" if enforcement.ipv6 else "No pod has"
+        yield from (f"{pods} IPv6 addresses. IPv6 was not probed.", "")
 
 
 def _told(title: str, rows: list[_Row]) -> Iterator[str]:
@@ -94,17 +87,17 @@ def _told(title: str, rows: list[_Row]) -> Iterator[str]:
 
 
 def _unclear(group: list[Tried]) -> str:
-    unclear = sum(tried.fate is not Fate.PASSED and bool(tried.doubt) for tried in group)
-    return f", {unclear} of them unclear" if unclear else ""
+    inconclusive = sum(flow.fate is not Fate.PASSED and bool(flow.doubt) for flow in group)
+    return f", {inconclusive} inconclusive" if inconclusive else ""
 
 
 def _ports(flows: Iterable[Tried]) -> str:
-    """Protocols and their ports: "TCP 8080, 26257; UDP 53"."""
+    """Format as "TCP 8080, 26257; UDP 53"."""
     ports: defaultdict[str, set[int]] = defaultdict(set)
-    for tried in flows:
-        ports[tried.trial.protocol].add(tried.trial.port)
-    told = (
+    for flow in flows:
+        ports[flow.trial.protocol].add(flow.trial.port)
+    parts = (
         f"{protocol} {', '.join(map(str, sorted(numbers)))}" if any(numbers) else protocol
         for protocol, numbers in sorted(ports.items())
     )
-    return "; ".join(told) or NOTHING
+    return "; ".join(parts) or NOTHING

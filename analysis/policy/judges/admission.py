@@ -1,4 +1,4 @@
-"""NET-POL-022: does the API take the policy objects as they were written?"""
+"""Verify that the API server accepts each policy without pruning fields (NET-POL-022)."""
 
 from __future__ import annotations
 
@@ -8,46 +8,36 @@ from analysis.facts import Policies
 from analysis.facts.findings import gap_findings
 from analysis.policy.unmodelled import ADMIN_KINDS
 
-OF_POLICY = "Policy"
-"""How the kinds end that are policies: all of Calico's, Kubernetes' and Cilium's do."""
-
 
 def judge_admission(policies: Policies) -> Verdict:
-    """NET-POL-022: offered once more as a dry run, every policy object is taken, and comes back with all its fields."""
+    """Verify that every policy passes a strict server-side dry run (NET-POL-022)."""
     violations, gaps = [], gap_findings(policies.gaps, "admissions", "objects")
-    asked = set()
+    checked = set()
     for admission in policies.admissions:
         name = f"{admission.namespace}/{admission.name}" if admission.namespace else admission.name
         subject = f"{admission.region}: {admission.kind} {name}"
-        asked.add((admission.region, admission.kind, admission.namespace, admission.name))
+        checked.add((admission.region, admission.kind, admission.namespace, admission.name))
         if admission.accepted is None:
-            gaps.append(Finding(subject, "to be offered to the API as a dry run", admission.message or "it was not"))
+            gaps.append(Finding(subject, "a server-side dry run", admission.message or "not run"))
         elif not admission.accepted:
-            cause = "the manifest is for another version of the API, or was never applied by this one"
-            violations.append(Finding(subject, "to be accepted", f"refused: {admission.message}", cause))
+            cause = "the manifest is not valid for this API version"
+            violations.append(Finding(subject, "to be accepted", f"rejected: {admission.message}", cause))
         elif admission.dropped:
-            cause = (
-                "a field that this version of the API does not know, or that is misspelt, is left out without a word"
-            )
+            cause = "the API server silently prunes unknown or misspelt fields"
             dropped = f"{listed(admission.dropped)} dropped"
-            violations.append(Finding(subject, "to come back with all its fields", dropped, cause))
-    unasked = [
+            violations.append(Finding(subject, "all fields to be preserved", dropped, cause))
+    skipped = [
         item
         for item in policies.objects
-        if item.kind.endswith(OF_POLICY)
+        if item.kind.endswith("Policy")
         and item.kind not in ADMIN_KINDS
-        and (item.region, item.kind, item.namespace, item.name) not in asked
+        and (item.region, item.kind, item.namespace, item.name) not in checked
     ]
-    gaps += [
-        Finding(f"{item.region}: {item.kind} {item.name}", "to be offered to the API as a dry run", "it was not")
-        for item in unasked
-    ]
+    gaps += [Finding(f"{item.region}: {item.kind} {item.name}", "a server-side dry run", "not run") for item in skipped]
     return conclude(
         expected="the API accepts every policy object and drops none of its fields",
         examined=sum(admission.accepted is not None for admission in policies.admissions),
         what="policy objects",
         violations=violations,
         gaps=gaps,
-        remedy="kubectl apply --dry-run=server --validate=strict -f FILE tells the field: write it as this version's "
-        "CRD has it, or leave it out",
     )

@@ -1,4 +1,4 @@
-"""NET-POL: does what must get through get through, over new connections?"""
+"""Verify that network policy allows the declared connections (NET-POL-005, 006, 008, 009, 012)."""
 
 from __future__ import annotations
 
@@ -14,66 +14,61 @@ from analysis.policy.judges.observed import Tried, flow_words, role_of
 
 
 def judge_database_ports(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
-    """NET-POL-005: database pods of all regions reach each other on the ports of SQL and of the members' traffic."""
+    """Verify cross-region connections between database pods on the SQL and RPC ports (NET-POL-005)."""
     console = database_of(plan).console_port
-    wanted = {(a, b, port) for a, b, port in _declared(plan, DATABASE, DATABASE) if a != b and port != console}
-    return _judge_between_database_pods(plan, policies, enforcement, wanted)
+    declared = {(a, b, port) for a, b, port in _declared(plan, DATABASE, DATABASE) if a != b and port != console}
+    return _judge_between_database_pods(plan, policies, enforcement, declared)
 
 
 def judge_console_port(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
-    """NET-POL-006: database pods of all regions reach each other on the port of the console."""
+    """Verify cross-region connections between database pods on the HTTP port (NET-POL-006)."""
     console = database_of(plan).console_port
-    wanted = {(a, b, port) for a, b, port in _declared(plan, DATABASE, DATABASE) if a != b and port == console}
-    return _judge_between_database_pods(plan, policies, enforcement, wanted)
+    declared = {(a, b, port) for a, b, port in _declared(plan, DATABASE, DATABASE) if a != b and port == console}
+    return _judge_between_database_pods(plan, policies, enforcement, declared)
 
 
 def judge_inside_regions(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
-    """NET-POL-008: inside a region the database's own traffic goes on: between its pods, and to what they depend on."""
+    """Verify that database pods reach their local peers and their declared dependencies (NET-POL-008)."""
     intent = intent_of(plan)
-    wanted = {(a, b, port) for a, b, port in _declared(plan, DATABASE, DATABASE) if a == b}
+    declared = {(a, b, port) for a, b, port in _declared(plan, DATABASE, DATABASE) if a == b}
     others = {role.name for role in intent.roles} - {DATABASE}
     return judge_passing(
         plan,
         policies,
         enforcement,
         [
-            tried
-            for tried in _meant(plan, enforcement)
-            if role_of(tried.source) == DATABASE
-            and (role_of(tried.target) in others or (role_of(tried.target) == DATABASE and not tried.crosses))
+            flow
+            for flow in _meant(plan, enforcement)
+            if role_of(flow.source) == DATABASE
+            and (role_of(flow.target) in others or (role_of(flow.target) == DATABASE and not flow.crosses))
         ],
-        expected="inside its region every database pod reaches the others, and what it depends on",
-        key=lambda tried: (tried.source.region, tried.target.region, tried.trial.port),
-        required=_named(wanted, DATABASE, DATABASE),
-        remedy="allow the region's own database pods too: a rule about the other regions leaves them out",
+        expected="database pods reach each other within a region, and reach their declared dependencies",
+        key=lambda flow: (flow.source.region, flow.target.region, flow.trial.port),
+        required=_named(declared, DATABASE, DATABASE),
+        what="connections from database pods to local peers and dependencies",
     )
 
 
 def judge_dns(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
-    """NET-POL-009: database pods can ask the DNS of their cluster, over UDP and over TCP."""
+    """Verify that database pods reach their cluster DNS over UDP and TCP (NET-POL-009)."""
     return judge_passing(
         plan,
         policies,
         enforcement,
-        [tried for tried in flows_of(enforcement) if asks_own_dns(tried) and role_of(tried.source) == DATABASE],
-        expected="database pods can ask their own cluster's DNS, over UDP and TCP",
-        key=lambda tried: (tried.source.region, tried.trial.protocol),
+        [flow for flow in flows_of(enforcement) if asks_own_dns(flow) and role_of(flow.source) == DATABASE],
+        expected="database pods reach their cluster DNS over UDP and TCP",
+        key=lambda flow: (flow.source.region, flow.trial.protocol),
         required={
-            (
-                region.name,
-                protocol,
-            ): f"{flow_words(protocol, DNS_PORT)} from {DATABASE} pods of {region.name} to its DNS"
+            (region.name, protocol): f"{protocol} {DNS_PORT} from {DATABASE} pods of {region.name} to its DNS"
             for region in plan.regions
             for protocol in DNS_PROTOCOLS
         },
-        remedy="allow egress to the pods of kube-dns in kube-system on UDP and TCP 53: policy is asked after the "
-        "Service's address has become a pod's. Where a cache on the node answers at that address itself (NodeLocal "
-        "DNSCache), allow the address by number, and 169.254.20.10",
+        what="DNS queries from database pods",
     )
 
 
 def judge_clients(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
-    """NET-POL-012: whoever was declared a client reaches the database, at least where it is declared."""
+    """Verify that each declared client role reaches the database (NET-POL-012)."""
     intent = intent_of(plan)
     sources = [role.name for role in intent.roles if role.name != DATABASE]
     required: dict[Hashable, str] = {
@@ -82,59 +77,57 @@ def judge_clients(plan: Plan, policies: Policies, enforcement: Enforcement) -> V
         for key, name in _named(_declared(plan, source, DATABASE), source, DATABASE).items()
     }
     if not required:
-        return not_applicable("declared clients reach the database", "the intent declares no clients of the database")
+        return not_applicable("declared clients reach the database", "policy.allow declares no clients of the database")
     return judge_passing(
         plan,
         policies,
         enforcement,
         [
-            tried
-            for tried in _meant(plan, enforcement)
-            if role_of(tried.source) in sources and role_of(tried.target) == DATABASE
+            flow
+            for flow in _meant(plan, enforcement)
+            if role_of(flow.source) in sources and role_of(flow.target) == DATABASE
         ],
-        expected="declared clients reach the database on the ports that they were given",
-        key=lambda tried: (role_of(tried.source), (tried.source.region, tried.target.region, tried.trial.port)),
+        expected="declared clients reach the database on their declared ports",
+        key=lambda flow: (role_of(flow.source), (flow.source.region, flow.target.region, flow.trial.port)),
         required=required,
-        remedy="allow ingress from the clients' own label, in every cluster that has database pods",
+        what="connections from declared clients to database pods",
     )
 
 
 def _judge_between_database_pods(
-    plan: Plan, policies: Policies, enforcement: Enforcement, wanted: set[tuple[str, str, int]]
+    plan: Plan, policies: Policies, enforcement: Enforcement, declared: set[tuple[str, str, int]]
 ) -> Verdict:
-    ports = {port for _, _, port in wanted}
+    ports = {port for _, _, port in declared}
     if not ports:
-        return not_applicable("database pods of all regions reach each other", "the intent lists no such port")
+        return not_applicable("database pods of all regions reach each other", "policy.allow lists no such port")
     return judge_passing(
         plan,
         policies,
         enforcement,
         [
-            tried
-            for tried in _meant(plan, enforcement)
-            if tried.between(DATABASE, DATABASE) and tried.crosses and tried.trial.port in ports
+            flow
+            for flow in _meant(plan, enforcement)
+            if flow.between(DATABASE, DATABASE) and flow.crosses and flow.trial.port in ports
         ],
         expected=f"database pods of every region reach those of every other on {ports_words(ports)}",
-        key=lambda tried: (tried.source.region, tried.target.region, tried.trial.port),
-        required=_named(wanted, DATABASE, DATABASE),
-        remedy="allow these ports from and to the database pods of all regions, in every cluster; the engine must know "
-        "remote pods by their labels (federation, network sets, mesh identities)",
+        key=lambda flow: (flow.source.region, flow.target.region, flow.trial.port),
+        required=_named(declared, DATABASE, DATABASE),
+        what=f"cross-region connections between database pods on {ports_words(ports)}",
     )
 
 
 def _meant(plan: Plan, enforcement: Enforcement) -> list[Tried]:
-    """Ordinary new connections that must get through."""
-    return [tried for tried in flows_by_intent(enforcement, intent_of(plan))[True] if tried.direct]
+    return [flow for flow in flows_by_intent(enforcement, intent_of(plan))[True] if flow.direct]
 
 
 def _declared(plan: Plan, source: str, target: str) -> set[tuple[str, str, int]]:
-    """Regions and ports that the intent opens from one role to another."""
+    """Return the (source region, target region, port) triples that the intent allows between two roles."""
     intent, names = intent_of(plan), [region.name for region in plan.regions]
     return {(a, b, port) for a in names for b in names for port in intent.ports((source, a), (target, b))}
 
 
-def _named(wanted: Iterable[tuple[str, str, int]], source: str, target: str) -> dict[Hashable, str]:
+def _named(declared: Iterable[tuple[str, str, int]], source: str, target: str) -> dict[Hashable, str]:
     return {
         (a, b, port): f"{flow_words('TCP', port)}, {source} pods of {a} -> {target} pods of {b}"
-        for a, b, port in sorted(wanted)
+        for a, b, port in sorted(declared)
     }

@@ -1,4 +1,4 @@
-"""NET-POL-007, 011, 013: the remainder of the policy objects, as violations and gaps."""
+"""Report policy rules that allow more than `policy.allow` declares (NET-POL-007, 011, 013)."""
 
 from __future__ import annotations
 
@@ -26,21 +26,17 @@ _EXPECTED = "the policy objects to allow only what policy.allow declares"
 def remainder_findings(
     plan: Plan, policies: Policies, enforcement: Enforcement, direction: Direction | None
 ) -> tuple[list[Finding], list[Finding]]:
-    """Violations and gaps from what the objects allow beyond the intent.
+    """Return (violations, gaps) for the flows that the policies allow beyond the intent.
 
-    An excess is a violation whether or not its witness got through: the other end's policy may stop it today. It is a
-    gap if something unread or unmodelled could deny it, unless the witness did get through.
+    An excess is a violation even if its witness probe failed, since only the peer's policy may be blocking it. It is a
+    gap if an unread or unmodelled object could deny it, unless the probe succeeded.
 
-    Args:
-        plan: with the intent.
-        policies: the objects and today's pods.
-        enforcement: for the probes of witnesses.
-        direction: of flows with peers outside the database; None for both directions between database pods.
+    `direction` selects flows with non-database peers; None selects both directions between database pods.
     """
-    world, found = remainder_of(policies, plan, probe_addresses(enforcement.participants))
+    world, result = remainder_of(policies, plan, probe_addresses(enforcement.participants))
     may_federate = world.engine is Engine.CALICO and not world.options.federation
     unread = [gap for gap in policies.gaps if gap.concerns(*_INPUTS) or (may_federate and gap.concerns("remotes"))]
-    unknown = [each for each in found.unknown if direction in (None, each.direction)]
+    unknown = [each for each in result.unknown if direction in (None, each.direction)]
     gaps = [
         *gap_findings(unread),
         *(Finding(_subject(each.cluster, each.direction), _EXPECTED, each.reason) for each in unknown),
@@ -48,7 +44,7 @@ def remainder_findings(
     uncertain = {(each.cluster, each.direction) for each in unknown if each.may_deny}
     probes = {(each.region, each.direction, each.rule, each.internal): each for each in enforcement.witnesses}
     violations = []
-    for excess in found.excess:
+    for excess in result.excess:
         if direction is not (None if excess.internal else excess.direction):
             continue
         probe = probes.get((excess.pod.cluster, excess.direction.value, excess.rule, excess.internal))
@@ -63,13 +59,13 @@ def remainder_findings(
 
 
 def probe_addresses(participants: Iterable[Participant]) -> frozenset[IPv4Address]:
-    """Addresses of the probe pods with a role, which a controller may have put into a network set."""
+    """Return the addresses of test pods with a role, which a controller may have added to a network set."""
     return frozenset(each.address for each in participants if each.party is Party.ROLE)
 
 
 @once
 def remainder_of(policies: Policies, plan: Plan, transient: frozenset[IPv4Address]) -> tuple[World, Remainder]:
-    """The world of the facts and its remainder. A region without database pods is judged by a planned one."""
+    """Return the policy model and its remainder. A region without database pods is evaluated for a planned pod."""
     world = world_of(policies, plan)
     role = next((each for each in intent_of(plan).roles if each.name == DATABASE), None)
     if role is None:
@@ -90,7 +86,7 @@ def remainder_of(policies: Policies, plan: Plan, transient: frozenset[IPv4Addres
 
 
 def _observed(plan: Plan, excess: Excess, unread: list[Gap], enforcement: Enforcement) -> bool:
-    """Whether everything that the witness rests on was read: the pod's cluster, and who has the peer's address."""
+    """Return whether the clusters of both ends of the witness were read completely."""
     witness = excess.witness
     if enforcement.ipv6 and witness.address.version == 6:  # the IPv6 addresses of pods are not read
         return False
@@ -127,4 +123,4 @@ def _live(probe: WitnessProbe | None) -> str:
         return f"not probed: {probe.detail}"
     if probe.arrived:
         return f"confirmed by a probe ({probe.detail})"
-    return f"a probe got no answer ({probe.detail}): the other end's policy or the network may stop it today"
+    return f"a probe got no response ({probe.detail}): the peer's policy or the network may be blocking it"

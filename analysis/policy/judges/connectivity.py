@@ -1,4 +1,4 @@
-"""Ways between nodes: what does not arrive says something about policy only where anything at all does."""
+"""Track which node pairs have connectivity, to distinguish a policy denial from a broken path."""
 
 from __future__ import annotations
 
@@ -11,22 +11,22 @@ Place = tuple[str, str]
 
 
 class Ways:
-    """The ordered pairs of places between which something got through, whatever it was."""
+    """The ordered node pairs between which at least one probe succeeded."""
 
     def __init__(self, flows: Iterable[Tried]) -> None:
         self._open: set[tuple[Place, Place]] = set()
-        for tried in flows:
-            if tried.fate is Fate.PASSED:
-                here, there = _place(tried.source), _place(tried.target)
-                self._open |= {(here, there), (here, (there[0], ""))}
+        for flow in flows:
+            if flow.fate is Fate.PASSED:
+                source, target = _place(flow.source), _place(flow.target)
+                self._open |= {(source, target), (source, (target[0], ""))}
 
-    def is_open(self, tried: Tried) -> bool:
-        """Whether something got through from the node of the one to that of the other.
+    def is_open(self, flow: Tried) -> bool:
+        """Return whether any probe succeeded between the flow's nodes.
 
-        Who is on no node, as the address of a Service, is taken to be anywhere in its region.
+        A target without a node, such as a cluster IP, matches any node of its region.
         """
-        return (_place(tried.source), _place(tried.target)) in self._open
+        return (_place(flow.source), _place(flow.target)) in self._open
 
 
-def _place(party: Participant) -> Place:
-    return party.region, party.node
+def _place(participant: Participant) -> Place:
+    return participant.region, participant.node

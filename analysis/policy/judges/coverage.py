@@ -1,4 +1,4 @@
-"""NET-POL-014: is there a policy in every cluster that is about that cluster's own database pods?"""
+"""Verify that each cluster has a policy that selects its database pods (NET-POL-014)."""
 
 from __future__ import annotations
 
@@ -29,16 +29,16 @@ from analysis.policy.read import world_of
 from analysis.policy.unmodelled import unmodelled_kinds
 
 STAGED = frozenset({PolicyKind.STAGED_GLOBAL_NETWORK_POLICY})
-"""Kinds that are there to be tried out, and enforce nothing."""
+"""Kinds that preview a policy without enforcing it."""
 
 _UNTOUCHED = ("not-policed", "non-isolated", "default-allow", "itself")
 _PROFILE = "profile/"
-_NOBODY = Endpoint("nobody", EndpointKind.EXTERNAL, IPv4Address("192.0.2.1"))
+_NOBODY = Endpoint("external", EndpointKind.EXTERNAL, IPv4Address("192.0.2.1"))
 _PORT = 1
 
 
 def judge_present(plan: Plan, policies: Policies) -> Verdict:
-    """NET-POL-014: each cluster has a policy that selects its own region's database pods, in both directions."""
+    """Verify that each region's database labels are selected for ingress and egress (NET-POL-014)."""
     world = world_of(policies, plan)
     gaps = gap_findings(policies.gaps, "objects", "namespaces")
     unread = {gap.region for gap in policies.gaps if gap.concerns("objects", "namespaces")}
@@ -46,67 +46,67 @@ def judge_present(plan: Plan, policies: Policies) -> Verdict:
     for region in plan.regions:
         if region.name in unread:
             continue
-        own = [policy for policy in world.policies if policy.cluster == region.name and policy.kind not in STAGED]
+        local = [policy for policy in world.policies if policy.cluster == region.name and policy.kind not in STAGED]
         covered = {
-            direction for policy in own for direction in directions(world, policy, planned_pod(plan, region.name))
+            direction for policy in local for direction in directions(world, policy, planned_pod(plan, region.name))
         }
         missing = [direction for direction in Direction if direction not in covered]
         unmodelled = [next(unmodelled_kinds(world, planned_pod(plan, region.name), each), "") for each in missing]
         if missing and all(unmodelled):
             gaps.append(Finding(f"cluster {region.name}", "policies of modelled kinds", f"{unmodelled[0]} may apply"))
         elif missing:
-            ways = listed(direction.value for direction in missing)
+            uncovered = listed(direction.value for direction in missing)
             violations.append(
                 Finding(
                     f"cluster {region.name}",
-                    f"a policy about the database pods of {region.name}, for ingress and egress",
-                    _instead(plan, world, own, region.name) or f"none of {len(own)} policies is about their {ways}",
-                    "policies are not copied between clusters: each needs one of its own" if not own else None,
+                    f"ingress and egress policy that selects the database pods of {region.name}",
+                    _instead(plan, world, local, region.name)
+                    or f"none of {len(local)} policies selects them for {uncovered}",
+                    "policies are not replicated between clusters" if not local else None,
                 )
             )
     return conclude(
-        expected="every cluster has a policy about the database pods of its own region, for both directions",
+        expected="every cluster has ingress and egress policy that selects its database pods",
         examined=len(plan.regions) - len(unread) if policies.objects or not gaps else 0,
         what="clusters",
         violations=violations,
         gaps=gaps,
-        remedy="apply the region's own policy in its own cluster: the selector names that region, the peers name all",
     )
 
 
 def directions(world: World, policy: Policy, pod: Endpoint) -> frozenset[Direction]:
-    """The directions in which a policy, taken by itself, has something to say about a pod, enforced or not."""
+    """Return the directions in which a policy selects a pod, regardless of the enforcement mode."""
     options = replace(world.options_of(pod.cluster), enforcement_mode="default")
     world = replace(world, policies=(policy,), endpoints=(pod, _NOBODY), host_endpoints=())
-    alone = Evaluator(replace(world, options=options, options_by_cluster={}))
-    decision = alone.decide(Flow(pod, _NOBODY, Protocol.TCP, _PORT)).egress
-    answer = alone.decide(Flow(_NOBODY, pod, Protocol.TCP, _PORT)).ingress
-    told = ((Direction.EGRESS, decision), (Direction.INGRESS, answer))
-    return frozenset(direction for direction, end in told if not _untouched(end))
+    evaluator = Evaluator(replace(world, options=options, options_by_cluster={}))
+    egress = evaluator.decide(Flow(pod, _NOBODY, Protocol.TCP, _PORT)).egress
+    ingress = evaluator.decide(Flow(_NOBODY, pod, Protocol.TCP, _PORT)).ingress
+    decisions = ((Direction.EGRESS, egress), (Direction.INGRESS, ingress))
+    return frozenset(direction for direction, end in decisions if not _untouched(end))
 
 
 def _untouched(end: EndDecision) -> bool:
     return end.decider in _UNTOUCHED or end.decider.startswith(_PROFILE)
 
 
-def _instead(plan: Plan, world: World, own: list[Policy], region: str) -> str:
-    """What is in a cluster in place of its own policy, in words; "" when there is nothing to say."""
-    if not own:
-        return "there is no policy in it at all"
-    strayed = sorted(set(_about_others(plan, world, own, region)))
-    return f"its policies are about others: {listed(strayed)}" if strayed else ""
+def _instead(plan: Plan, world: World, local: list[Policy], region: str) -> str:
+    """Describe a cluster that has no policies or those of another region; otherwise return ""."""
+    if not local:
+        return "the cluster has no enforced policy"
+    misplaced = sorted(set(_about_others(plan, world, local, region)))
+    return listed(misplaced) if misplaced else ""
 
 
-def _about_others(plan: Plan, world: World, own: list[Policy], region: str) -> Iterator[str]:
+def _about_others(plan: Plan, world: World, local: list[Policy], region: str) -> Iterator[str]:
     for other in plan.others(region):
         pod = replace(planned_pod(plan, other.name), cluster=region)
-        for policy in own:
+        for policy in local:
             if directions(world, policy, pod):
                 yield f"{policy.path} selects the labels of {other.name}"
 
 
 def planned_pod(plan: Plan, region: str) -> Endpoint:
-    """A database pod of a region as it is planned, whatever labels the real ones have: NET-POL-002 speaks of those."""
+    """Return a database pod with the planned labels. NET-POL-002 verifies the actual labels."""
     member = next(member for member in planned_members(plan) if member.region == region)
     database = database_of(plan)
     return Endpoint(

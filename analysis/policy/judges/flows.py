@@ -1,4 +1,4 @@
-"""Judging what was done: flows that must get through, and flows that must not."""
+"""Turn probe results into verdicts on flows that policy must allow or deny."""
 
 from __future__ import annotations
 
@@ -19,36 +19,30 @@ from analysis.policy.judges.predicted import Said
 Key = Callable[[Tried], Hashable]
 Groups = dict[tuple[str, str], list[Tried]]
 
-LOST = "the path is broken below policy, or the engine does not know the other end by its labels"
-LEFT_OPEN = "the objects say so: a rule is wider than the intent, or no policy selects the pod"
-NOT_DONE = (
-    "what is enforced is not what the objects say: the agent of that node does not program them, or the sender's "
-    "address is rewritten on the way"
-)
-POSING = (
-    "its node lets pods send with addresses that are not theirs, and policy knows pods by nothing else: whoever has "
-    "NET_RAW is let in for anybody"
-)
+LOST = "the network path is broken, or the policy engine does not have the peer's labels"
+LEFT_OPEN = "a rule is wider than the intent, or no policy selects the pod"
+NOT_DONE = "the node's CNI agent has not programmed the policy, or SNAT changes the source address"
+POSING = "the node does not validate source addresses, so any pod with NET_RAW can impersonate another"
 
 
 @once
 def flows_of(enforcement: Enforcement) -> Sequence[Tried]:
-    """Everything that was tried, sweeps apart."""
+    """Return all probed flows except port sweeps."""
     return tried_flows(enforcement.participants, enforcement.trials)
 
 
 @once
 def ways_of(enforcement: Enforcement) -> Ways:
-    """The ways that are known to be open by everything that was tried."""
+    """Return the node pairs between which a probe succeeded."""
     return Ways(flows_of(enforcement))
 
 
 @once
 def flows_by_intent(enforcement: Enforcement, intent: PolicyPlan) -> Mapping[bool | None, Sequence[Tried]]:
-    """The same, by whether it was meant to get through; None where the intent does not speak of it."""
+    """Group the probed flows by intent: True (allow), False (deny) or None (unspecified)."""
     flows: dict[bool | None, list[Tried]] = {True: [], False: [], None: []}
-    for tried in flows_of(enforcement):
-        flows[meant(intent, tried)].append(tried)
+    for flow in flows_of(enforcement):
+        flows[meant(intent, flow)].append(flow)
     return flows
 
 
@@ -61,187 +55,167 @@ def judge_passing(
     expected: str,
     key: Key,
     required: Mapping[Hashable, str],
-    remedy: str,
+    what: str,
 ) -> Verdict:
-    """Whether flows get through that must. Where nothing does, and the objects allow it, no policy is to blame.
+    """Verify that all `flows` passed.
 
-    Args:
-        plan: with the intent.
-        policies: what the objects say.
-        enforcement: everything that was tried.
-        flows: those of it that are asked about, all of which must get through.
-        expected: the promise.
-        key: what a flow shows something about; everything in `required` needs a flow that shows something.
-        required: the keys, with what each is called.
-        remedy: what to do about it.
+    A failure is a gap if the policies do not deny the flow and no other probe passed between the same nodes.
+
+    `key` maps a flow to the case that it covers. `required` maps each case that needs a probe to its description.
+    `expected` and `what` are passed to `conclude`.
     """
-    said, ways = Said(plan, policies, enforcement.participants), ways_of(enforcement)
-    telling, unlike = about_database(flows, said)
+    predictor, paths = Said(plan, policies, enforcement.participants), ways_of(enforcement)
+    representative, unrepresentative = about_database(flows, predictor)
     passed: list[Tried] = []
     blocked: list[Tried] = []
-    cut_off: list[Tried] = []
-    unclear: list[Tried] = []
-    for tried in telling:
-        if tried.fate is Fate.PASSED:
-            passed.append(tried)
-        elif tried.fate is Fate.UNDECIDED or not tried.target.healthy:
-            unclear.append(tried)
+    unreachable: list[Tried] = []
+    inconclusive: list[Tried] = []
+    for flow in representative:
+        if flow.fate is Fate.PASSED:
+            passed.append(flow)
+        elif flow.fate is Fate.UNDECIDED or not flow.target.healthy:
+            inconclusive.append(flow)
         else:
-            (blocked if ways.is_open(tried) or said.denies(tried) else cut_off).append(tried)
-    shown = {key(tried) for tried in (*blocked, *passed)}
-    undecided = [tried for tried in unclear if key(tried) not in shown]
+            (blocked if paths.is_open(flow) or predictor.denies(flow) else unreachable).append(flow)
+    covered = {key(flow) for flow in (*blocked, *passed)}
+    undecided = [flow for flow in inconclusive if key(flow) not in covered]
     return conclude(
         expected=expected,
         examined=len(blocked) + len(passed),
-        what="connections",
-        violations=[_blocked(group, flows, said) for group in by_pair(blocked).values()],
+        what=what,
+        violations=[_blocked(group, flows, predictor) for group in by_pair(blocked).values()],
         gaps=[
             *gaps_of(enforcement),
-            *unlike,
-            *(_cut_off(group) for group in by_pair(cut_off).values()),
+            *unrepresentative,
+            *(_cut_off(group) for group in by_pair(unreachable).values()),
             *(open_question(group) for group in by_pair(undecided).values()),
-            *untried(required, {key(tried) for tried in flows}),
+            *untried(required, {key(flow) for flow in flows}),
         ],
-        remedy=remedy,
     )
 
 
 def judge_stopped(
     flows: Iterable[Tried],
-    said: Said,
+    predictor: Said,
     *,
     expected: str,
     key: Key,
     required: Mapping[Hashable, str],
     gaps: Iterable[Finding],
-    remedy: str,
+    what: str,
     violations: Iterable[Finding] = (),
     warnings: Iterable[str] = (),
 ) -> Verdict:
-    """Whether flows are stopped that must be: only a silence that proves something counts.
+    """Verify that all `flows` were denied while their positive controls passed.
 
-    Args:
-        flows: those that were tried, all of which must be.
-        said: what the objects say.
-        expected: the promise.
-        key: what a flow shows something about; everything in `required` needs a flow that shows something.
-        required: the keys, with what each is called.
-        gaps: what could not be observed.
-        remedy: what to do about it.
-        violations: what else breaks the promise.
-        warnings: what is worth a remark and breaks nothing.
+    `key` and `required` are as in `judge_allowed`. The other keyword arguments are passed to `conclude`.
     """
     flows = list(flows)
-    telling, unlike = about_database(flows, said)
-    passed = [tried for tried in telling if tried.fate is Fate.PASSED]
-    denied = [tried for tried in telling if tried.fate is Fate.STOPPED and not tried.doubt]
-    doubtful = [tried for tried in telling if tried.fate is not Fate.PASSED and tried.doubt]
+    representative, unrepresentative = about_database(flows, predictor)
+    passed = [flow for flow in representative if flow.fate is Fate.PASSED]
+    denied = [flow for flow in representative if flow.fate is Fate.STOPPED and not flow.doubt]
+    inconclusive = [flow for flow in representative if flow.fate is not Fate.PASSED and flow.doubt]
     return conclude(
         expected=expected,
         examined=len(passed) + len(denied),
-        what="attempts",
-        violations=[*(let_through(group, said) for group in by_pair(passed).values()), *violations],
+        what=what,
+        measured="all denied, all positive controls passed",
+        violations=[*(let_through(group, predictor) for group in by_pair(passed).values()), *violations],
         gaps=[
             *gaps,
-            *unlike,
-            *(open_question(group) for group in by_pair(doubtful).values()),
-            *untried(required, {key(tried) for tried in flows}),
+            *unrepresentative,
+            *(open_question(group) for group in by_pair(inconclusive).values()),
+            *untried(required, {key(flow) for flow in flows}),
         ],
-        remedy=remedy,
         warnings=tuple(warnings),
     )
 
 
-def about_database(flows: Iterable[Tried], said: Said) -> tuple[list[Tried], list[Finding]]:
-    """The flows that say something about the database's own pods, and a finding for each pair whose flows do not."""
-    telling: list[Tried] = []
-    unlike: list[Tried] = []
-    for tried in flows:
-        (unlike if said.unlike_database(tried) else telling).append(tried)
-    expected = "the trial's pods to be policed as the database's own"
-    return telling, [
-        Finding(subject(group[0]), expected, f"{kinds(group)}: {said.unlike_database(group[0])}")
-        for group in by_pair(unlike).values()
+def about_database(flows: Iterable[Tried], predictor: Said) -> tuple[list[Tried], list[Finding]]:
+    """Return the flows whose results apply to the real database pods, and gaps for the others."""
+    representative: list[Tried] = []
+    unrepresentative: list[Tried] = []
+    for flow in flows:
+        (unrepresentative if predictor.unlike_database(flow) else representative).append(flow)
+    expected = "the same policy for test pods and database pods"
+    return representative, [
+        Finding(subject(group[0]), expected, f"{kinds(group)}: {predictor.unlike_database(group[0])}")
+        for group in by_pair(unrepresentative).values()
     ]
 
 
 def by_pair(flows: Iterable[Tried]) -> Groups:
-    """Flows by who tried to reach whom."""
+    """Group flows by the descriptions of their source and target."""
     groups: defaultdict[tuple[str, str], list[Tried]] = defaultdict(list)
-    for tried in flows:
-        groups[called(tried.source), called(tried.target)].append(tried)
+    for flow in flows:
+        groups[called(flow.source), called(flow.target)].append(flow)
     return dict(groups)
 
 
-def subject(tried: Tried) -> str:
-    """Who tried to reach whom."""
-    return f"{called(tried.source)} -> {called(tried.target)}"
+def subject(flow: Tried) -> str:
+    """Return "SOURCE -> TARGET" for a finding."""
+    return f"{called(flow.source)} -> {called(flow.target)}"
 
 
 def kinds(group: Iterable[Tried]) -> str:
-    """The protocols and ports of a group, and how they were tried where it was not the ordinary way."""
-    return listed(
-        dict.fromkeys(tried.flow + ("" if tried.direct else f" ({tried.trial.mode.value})") for tried in group)
-    )
+    """List the protocols and ports of the flows, with the probe mode unless it is direct."""
+    return listed(dict.fromkeys(flow.flow + ("" if flow.direct else f" ({flow.trial.mode.value})") for flow in group))
 
 
-def let_through(group: list[Tried], said: Said) -> Finding:
-    """The finding that flows got through which must not."""
-    telling = next((tried for tried in group if said.disagrees(tried)), group[0])
-    observed = f"got through from {telling.source.name} to {telling.target.name} ({telling.target.address})"
-    told = said.told(telling)
+def let_through(group: list[Tried], predictor: Said) -> Finding:
+    """Return the violation for undeclared flows that passed between one pair of peers."""
+    example = next((flow for flow in group if predictor.disagrees(flow)), group[0])
+    observed = f"passed from {example.source.name} to {example.target.name} ({example.target.address})"
+    prediction = predictor.told(example)
     # A waiver for what a rule allows between two peers must not also cover a failure of enforcement.
     return Finding(
-        subject(telling) + (" (denied by the policy objects)" if said.disagrees(telling) else ""),
-        f"{kinds(group)} to be stopped",
-        "; ".join(filter(None, (f"{kinds(group)} {observed}", told))),
-        _cause(telling, said),
+        subject(example) + (" (denied by the policy objects)" if predictor.disagrees(example) else ""),
+        f"{kinds(group)} to be denied",
+        "; ".join(filter(None, (f"{kinds(group)} {observed}", prediction))),
+        _cause(example, predictor),
     )
 
 
-def _cause(tried: Tried, said: Said) -> str | None:
-    """Why it got through."""
-    if tried.trial.mode is Way.SPOOFED:
+def _cause(flow: Tried, predictor: Said) -> str | None:
+    if flow.trial.mode is Way.SPOOFED:
         return POSING
-    return None if said.decide(tried) is None else NOT_DONE if said.disagrees(tried) else LEFT_OPEN
+    return None if predictor.decide(flow) is None else NOT_DONE if predictor.disagrees(flow) else LEFT_OPEN
 
 
 def open_question(group: list[Tried]) -> Finding:
-    """The finding that nothing follows from what was tried."""
-    return Finding(subject(group[0]), f"{kinds(group)} to be tried with a result", group[0].doubt or "nothing was told")
+    """Return the gap for inconclusive probes between one pair of peers."""
+    return Finding(subject(group[0]), f"a conclusive probe of {kinds(group)}", group[0].doubt or "no result")
 
 
-def untried(required: Mapping[Hashable, str], tried: set[Hashable]) -> list[Finding]:
-    """A finding for each flow that nobody tried."""
-    return [Finding(name, "to be tried", "nobody did") for key, name in required.items() if key not in tried]
+def untried(required: Mapping[Hashable, str], probed: set[Hashable]) -> list[Finding]:
+    """Return a gap for each required case that was not probed."""
+    return [Finding(name, "to be probed", "not probed") for key, name in required.items() if key not in probed]
 
 
 def gaps_of(enforcement: Enforcement, *parts: str) -> list[Finding]:
-    """What could not be tried."""
+    """Return the observer's gaps in `parts`, by default those in test pods and probes."""
     return gap_findings(enforcement.gaps, *(parts or ("participants", "trials")))
 
 
 def _cut_off(group: list[Tried]) -> Finding:
-    observed = (
-        "nothing at all gets through between their nodes, which no policy asks for: see what carries packets there"
-    )
-    return Finding(subject(group[0]), f"{kinds(group)} to be tried over a way that is there", observed)
+    observed = "no traffic passes between their nodes, and no policy explains that: check routing and the underlay"
+    return Finding(subject(group[0]), f"a working path on which to probe {kinds(group)}", observed)
 
 
-def _blocked(group: list[Tried], flows: list[Tried], said: Said) -> Finding:
+def _blocked(group: list[Tried], flows: list[Tried], predictor: Said) -> Finding:
     first = group[0]
-    alike = [tried for tried in flows if subject(tried) == subject(first)]
+    same_pair = [flow for flow in flows if subject(flow) == subject(first)]
     outcome = OUTCOME_WORDS.get(first.trial.outcome, first.trial.outcome.value)
-    told = said.told(first)
-    observed = f"{kinds(group)}: {outcome} in {len(group)} of {count(len(alike), 'connection')}"
+    prediction = predictor.told(first)
+    observed = f"{kinds(group)}: {outcome} in {len(group)} of {count(len(same_pair), 'connection')}"
     return Finding(
         subject(first),
-        f"{kinds(group)} to get through",
-        "; ".join(filter(None, (observed, told))),
-        None if not told else LOST if said.disagrees(first) else "the objects do not allow it",
+        f"{kinds(group)} to be allowed",
+        "; ".join(filter(None, (observed, prediction))),
+        None if not prediction else LOST if predictor.disagrees(first) else "the policy objects deny the flow",
     )
 
 
 def ports_words(ports: Iterable[int]) -> str:
-    """TCP ports, in words."""
+    """Format as "TCP 8080 and TCP 26257"."""
     return listed(flow_words("TCP", port) for port in sorted(ports))

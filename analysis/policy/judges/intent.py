@@ -1,4 +1,4 @@
-"""What was meant: what the plan's intent says of a flow."""
+"""Decide whether the environment file's policy intent allows a probed flow."""
 
 from __future__ import annotations
 
@@ -10,42 +10,40 @@ DNS_PORT = 53
 DNS_PROTOCOLS = ("UDP", "TCP")
 
 
-def meant(intent: PolicyPlan, tried: Tried) -> bool | None:
-    """Whether a flow was to get through; None where the intent does not speak of it.
+def meant(intent: PolicyPlan, flow: Tried) -> bool | None:
+    """Return True if the flow must be allowed, False if it must be denied, and None if that is unspecified.
 
-    The intent is a closed world about pods of the database: what is not listed is to be blocked. It says nothing about
-    flows between others, nor about a node's own pods, which it must always reach: that is how kubelets ask for health.
-    The DNS of other clusters is not spoken of: a rule that allows the own one by its label means theirs too, where they
-    are known.
+    Undeclared flows of database pods must be denied. Unspecified are flows between other pods, flows from a pod's own
+    node (kubelet probes), and queries to a remote cluster's DNS, which has the same labels as the local one.
     """
-    source, target, trial = tried.source, tried.target, tried.trial
+    source, target, trial = flow.source, flow.target, flow.trial
     if trial.mode is Way.SPOOFED:
-        return False  # whoever is called so
-    if asks_dns(tried):
+        return False  # regardless of the target
+    if asks_dns(flow):
         return True if role_of(source) and source.region == target.region else None
     if DATABASE not in (role_of(source), role_of(target)):
         return None
     if source.party is Party.NODE and (source.region, source.node or source.name) == (target.region, target.node):
         return None
-    listed = trial.protocol == "TCP" and trial.port in intent.ports(
+    declared = trial.protocol == "TCP" and trial.port in intent.ports(
         (role_of(source), source.region), (role_of(target), target.region)
     )
-    if trial.mode is Way.NODE_PORT and listed:
-        return None  # it arrives with the address of a node, which an intent about pods does not speak of
-    return listed
+    if trial.mode is Way.NODE_PORT and declared:
+        return None  # SNAT gives it a node's address, and the intent covers only pods
+    return declared
 
 
-def asks_dns(tried: Tried) -> bool:
-    """Whether it is a question to the DNS of a cluster."""
-    trial = tried.trial
-    return tried.target.party is Party.DNS and trial.port == DNS_PORT and trial.protocol in DNS_PROTOCOLS
+def asks_dns(flow: Tried) -> bool:
+    """Return whether the flow is a query to any cluster's DNS."""
+    trial = flow.trial
+    return flow.target.party is Party.DNS and trial.port == DNS_PORT and trial.protocol in DNS_PROTOCOLS
 
 
-def asks_own_dns(tried: Tried) -> bool:
-    """Whether it is a question to the DNS of the asker's own cluster."""
-    return asks_dns(tried) and tried.target.region == tried.source.region
+def asks_own_dns(flow: Tried) -> bool:
+    """Return whether the flow is a query to the DNS of the source's cluster."""
+    return asks_dns(flow) and flow.target.region == flow.source.region
 
 
 def intent_of(plan: Plan) -> PolicyPlan:
-    """What policy is for; nothing where the plan does not say."""
+    """Return the plan's policy intent, or an empty one."""
     return plan.policy or PolicyPlan((), ())

@@ -1,4 +1,4 @@
-"""Flows that were tried, and what follows from each: that it got through, that it was stopped, or nothing."""
+"""Classify each policy probe as passed, blocked or undecided."""
 
 from __future__ import annotations
 
@@ -9,28 +9,28 @@ from functools import cached_property
 from analysis.facts import FlowTrial, Participant, Party, ProbeOutcome, Way
 
 IN_TIME = frozenset({Way.LABELLED_LATER, Way.ESTABLISHED, Way.AFTER_RESTART})
-"""Ways that are about when policy takes hold, which NET-POL-015 speaks of."""
+"""Probe modes that test policy propagation (NET-POL-015)."""
 
 ANSWERING = frozenset({"TCP", "ICMP"})
-"""Protocols in which a live host always answers, be it by turning the caller away. UDP and SCTP may stay silent."""
+"""Protocols in which a live host responds without a listener. UDP and SCTP may not."""
 
 
 class Fate(Enum):
-    """What became of a flow."""
+    """The result of a probed flow."""
 
     PASSED = "passed"
-    """Policy let it through, whoever answered."""
+    """It reached the target, even if the port was closed."""
 
-    STOPPED = "stopped"
-    """Nothing of it arrived."""
+    STOPPED = "blocked"
+    """It did not reach the target."""
 
     UNDECIDED = "undecided"
-    """The instrument could not tell."""
+    """The probe itself failed."""
 
 
 @dataclass(frozen=True)
 class Tried:
-    """A trial with both its ends."""
+    """A trial with its source and target resolved."""
 
     source: Participant
     target: Participant
@@ -38,7 +38,7 @@ class Tried:
 
     @cached_property
     def fate(self) -> Fate:
-        """What became of it. A refusal where nobody listens comes from the target itself, so it arrived there."""
+        """The result. A refusal on a port without a listener comes from the target, so the flow passed."""
         trial = self.trial
         if trial.outcome is ProbeOutcome.OPEN or trial.received:
             return Fate.PASSED
@@ -48,29 +48,27 @@ class Tried:
 
     @property
     def listened(self) -> bool:
-        """Whether a listener of ours was behind the port."""
+        """Whether a test listener was bound to the port."""
         return self.trial.received is not None or (self.trial.protocol, self.trial.port) in self.target.listening
 
     @property
     def doubt(self) -> str:
-        """Why it does not follow from its silence that it was denied; "" when it does."""
+        """The reason why the probe does not prove a denial; "" if it does."""
         trial = self.trial
         if self.fate is Fate.UNDECIDED:
-            return trial.detail or "the instrument could not tell"
+            return trial.detail or "the probe failed"
         if not self.target.healthy:
-            return "the target's own listeners did not answer it, so nothing follows from a silence"
+            return "the target failed its loopback self-check"
         if trial.control is None:
-            return "no flow between the two that must pass was tried beside it"
+            return "the probe had no positive control"
         if not trial.control:
-            return "the control, which must pass, did not pass either"
+            return "the positive control failed too"
         if trial.outcome is ProbeOutcome.PROHIBITED:
             return ""
         if self.listened and trial.received is None:
-            return (
-                f"the listener could not be asked whether it had heard anything: {trial.detail or 'no reason was kept'}"
-            )
+            return f"the listener could not be queried: {trial.detail or 'unknown error'}"
         if not self.listened and trial.protocol not in ANSWERING:
-            return "nobody listened there, and silence is no denial"
+            return f"{self.flow} has no listener, so a timeout does not prove a denial"
         return ""
 
     @property
@@ -84,7 +82,7 @@ class Tried:
         return self.trial.mode is Way.DIRECT
 
     def between(self, source: str, target: str) -> bool:
-        """Whether it went from pods of one role to pods of another; members have theirs too."""
+        """Return whether the source and target have these roles."""
         return role_of(self.source) == source and role_of(self.target) == target
 
     @property
@@ -94,22 +92,22 @@ class Tried:
 
 
 def flow_words(protocol: str, port: int) -> str:
-    """A protocol and a port in words; ICMP has no ports."""
+    """Format as "TCP 26257" or "ICMP"."""
     return f"{protocol} {port}" if port else protocol
 
 
 def tried_flows(participants: tuple[Participant, ...], trials: tuple[FlowTrial, ...]) -> list[Tried]:
-    """The trials with their ends."""
+    """Resolve the source and target indexes of each trial."""
     return [Tried(participants[trial.source], participants[trial.target], trial) for trial in trials]
 
 
 def role_of(participant: Participant) -> str:
-    """The role that it wears, "" for none."""
+    """Return the participant's role, or ""."""
     return participant.role if participant.party in (Party.ROLE, Party.MEMBER) else ""
 
 
 def called(participant: Participant) -> str:
-    """A participant in words: "database pods of us-east-1", "node us-east-1-node-2"."""
+    """Describe a participant for a finding: "database pods of us-east-1"."""
     region = participant.region
     match participant.party:
         case Party.ROLE:
@@ -123,6 +121,6 @@ def called(participant: Participant) -> str:
         case Party.DNS:
             return f"DNS of {region}"
         case Party.OUTSIDE:
-            return f"host {participant.address} outside"
+            return f"external host {participant.address}"
         case Party.API_SERVER:
             return f"API server of {region}"

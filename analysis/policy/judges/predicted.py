@@ -1,4 +1,4 @@
-"""What is said: how the policy objects decide a flow that was tried."""
+"""Predict from the policy objects whether a probed flow is allowed."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ _KINDS = {
     Party.API_SERVER: EndpointKind.NODE,
     Party.OUTSIDE: EndpointKind.EXTERNAL,
 }
-"""What the address of a party belongs to; those that are not here are pods."""
+"""All other participants are pods."""
 
 _API_SERVER_PORTS = (443, 6443)
-"""At which API servers listen behind their Service: policy is asked about these, not about the Service's own."""
+"""Usual target ports of the `kubernetes` Service. Policy is evaluated after DNAT."""
 
 _END_WORDS = {
-    "not-policed": "nothing of {region} polices that end",
+    "not-policed": "not subject to policy in {region}",
     "non-isolated": "no policy of {region} selects it",
     "default-allow": "no policy of {region} selects it",
     "default-deny": "no rule of {region} allows it",
@@ -42,20 +42,20 @@ _END_WORDS = {
     "node-to-local-pod": "a node reaches its own pods",
     "localhost": "a node reaches its own pods",
 }
-"""What decides where no rule does, in words."""
+"""Explanations of decisions that no rule made."""
 
 
 class Said:
-    """The policy objects of all clusters, ready to be asked about flows.
+    """Evaluates probed flows against the policy objects of all clusters.
 
-    Pods of ours are gone again when the objects are read, so they are known by what they wore.
+    Test pods are not in `policies`, so their endpoints are reconstructed from their roles.
 
     Args:
-        plan: with the intent.
-        policies: the objects, and the pods as they know them.
-        participants: the ends of the flows.
-        taken_for: a pod of the database itself in each region, which ours of its role are taken for.
-        probes_listed: network sets that list pods one by one are taken to list the probe pods too.
+        plan: provides the roles' labels.
+        policies: the policy objects and existing pods.
+        participants: the sources and targets of the flows.
+        substitutes: per region, a real database pod to evaluate instead of the database test pods.
+        probes_listed: assume that network sets which enumerate pods include the test pods.
     """
 
     def __init__(
@@ -63,14 +63,14 @@ class Said:
         plan: Plan,
         policies: Policies,
         participants: tuple[Participant, ...] = (),
-        taken_for: Mapping[str, Endpoint] | None = None,
+        substitutes: Mapping[str, Endpoint] | None = None,
         *,
         probes_listed: bool = True,
     ) -> None:
         self._plan = plan
         self._policies = policies
         self._participants = participants
-        self._taken_for = taken_for or {}
+        self._taken_for = substitutes or {}
         self._probes_listed = probes_listed
         self._decided: dict[tuple[int, int, str, int], Decision | None] = {}
 
@@ -81,7 +81,11 @@ class Said:
     @cached_property
     def _ours(self) -> dict[IPv4Address, Endpoint]:
         known = {endpoint.address for endpoint in self._observed.endpoints}
-        return {party.address: self._made_up(party) for party in self._participants if party.address not in known}
+        return {
+            participant.address: self._made_up(participant)
+            for participant in self._participants
+            if participant.address not in known
+        }
 
     @cached_property
     def _world(self) -> World:
@@ -110,163 +114,162 @@ class Said:
             gap.region for gap in self._policies.gaps if gap.concerns("objects", "endpoints", "namespaces")
         )
 
-    def _endpoint(self, party: Participant) -> Endpoint:
-        """Who it is. The address of a Service is judged as one of its pods, as engines do; clusters may share it."""
-        dns = self._dns.get(party.region) if party.party is Party.DNS else None
-        return dns or self._by_address[party.address]
+    def _endpoint(self, participant: Participant) -> Endpoint:
+        """Return the endpoint. The DNS cluster IP, which clusters may share, resolves to a backend pod."""
+        dns = self._dns.get(participant.region) if participant.party is Party.DNS else None
+        return dns or self._by_address[participant.address]
 
-    def _behind(self, party: Participant, port: int) -> Iterator[tuple[Endpoint, int]]:
-        """Who may be behind an address, and at which port: nobody tells whether an API server is on a node."""
-        end = self._endpoint(party)
-        if party.party is not Party.API_SERVER:
+    def _behind(self, participant: Participant, port: int) -> Iterator[tuple[Endpoint, int]]:
+        """Yield each possible (backend, port). An API server may run on a node or outside the cluster."""
+        end = self._endpoint(participant)
+        if participant.party is not Party.API_SERVER:
             yield end, port
             return
         nodes = (each for each in self._world.endpoints if each.kind is EndpointKind.HOST_POD)
-        node = next((each.address for each in nodes if each.cluster == party.region), end.address)
+        node = next((each.address for each in nodes if each.cluster == participant.region), end.address)
         labels = {API_SERVER: ""}
-        for behind in (port, *_API_SERVER_PORTS):
-            yield replace(end, kind=EndpointKind.EXTERNAL, cluster="", labels=labels), behind
-            yield replace(end, address=node, cluster=party.region, labels=labels), behind
+        for target_port in (port, *_API_SERVER_PORTS):
+            yield replace(end, kind=EndpointKind.EXTERNAL, cluster="", labels=labels), target_port
+            yield replace(end, address=node, cluster=participant.region, labels=labels), target_port
 
-    def decide(self, tried: Tried) -> Decision | None:
-        """What the objects say of a flow.
+    def decide(self, flow: Tried) -> Decision | None:
+        """Return the predicted decision, or None if there is no reliable prediction.
 
-        None where nobody read those of both its ends, where the sender is disguised, and where it hangs on what the
-        objects do not say: names that the running system resolves, or where an API server is.
+        That is the case if either cluster was not read, the source is spoofed, or the decision depends on an unresolved
+        name or on where the API server runs.
         """
-        return (self._as_read if self._unlisted(tried) else self)._predict(tried)
+        return (self._as_read if self._unlisted(flow) else self)._predict(flow)
 
     @cached_property
     def _as_read(self) -> Said:
         return Said(self._plan, self._policies, self._participants, probes_listed=False)
 
-    def _unlisted(self, tried: Tried) -> bool:
-        """Whether the flow's result is explained only by a network set that did not list a probe pod."""
+    def _unlisted(self, flow: Tried) -> bool:
+        """Return whether only a network set that lacks a test pod explains the result."""
         if not self._observed.network_sets and self._world.policies == self._observed.policies:
             return False
-        with_probes, as_read = self._predict(tried), self._as_read._predict(tried)
+        with_probes, as_read = self._predict(flow), self._as_read._predict(flow)
         if with_probes is None or as_read is None:
             return False
-        return with_probes.allowed != as_read.allowed == (tried.fate is Fate.PASSED)
+        return with_probes.allowed != as_read.allowed == (flow.fate is Fate.PASSED)
 
-    def _predict(self, tried: Tried) -> Decision | None:
-        trial = tried.trial
+    def _predict(self, flow: Tried) -> Decision | None:
+        trial = flow.trial
         if trial.mode is Way.SPOOFED or not self._policies.endpoints:
             return None
-        if tried.source.region in self._unread or tried.target.region in self._unread:
+        if flow.source.region in self._unread or flow.target.region in self._unread:
             return None
         key = trial.source, trial.target, trial.protocol, bisect(self._stretches, trial.port)
         if key not in self._decided:
-            self._decided[key] = self._decide(tried)
+            self._decided[key] = self._decide(flow)
         return self._decided[key]
 
     @cached_property
     def _stretches(self) -> Sequence[int]:
-        """The first port of every run of ports of which the objects say the same."""
+        """The first port of each range that all rules treat alike."""
         return [first for first, _ in port_edges(self._world, PORTS_APART)]
 
-    def _decide(self, tried: Tried) -> Decision | None:
-        source, protocol = self._endpoint(tried.source), Protocol(tried.trial.protocol)
+    def _decide(self, flow: Tried) -> Decision | None:
+        source, protocol = self._endpoint(flow.source), Protocol(flow.trial.protocol)
         decisions = [
             self._evaluator.decide(Flow(source, target, protocol, port))
-            for target, port in self._behind(tried.target, tried.trial.port)
+            for target, port in self._behind(flow.target, flow.trial.port)
         ]
         agreed = len({each.allowed for each in decisions}) == 1 and not any(each.unresolved for each in decisions)
         return decisions[0] if agreed else None
 
-    def told(self, tried: Tried) -> str:
-        """What the objects say of a flow, against what became of it, in words; "" where they cannot be asked."""
-        decision = self.decide(tried)
+    def told(self, flow: Tried) -> str:
+        """Describe the prediction and any conflict with the observed result; "" without a prediction."""
+        decision = self.decide(flow)
         if decision is None:
             return ""
-        passed = tried.fate is Fate.PASSED
-        ends = "; ".join(_ends(tried, decision))
+        passed = flow.fate is Fate.PASSED
+        reasons = "; ".join(_ends(flow, decision))
         if decision.allowed:
-            return f"the objects allow it ({ends})" + ("" if passed else ", yet nothing came through")
-        return f"the objects deny it ({ends})" + (", yet it got through" if passed else "")
+            return f"policy allows it ({reasons})" + ("" if passed else ", yet it was blocked")
+        return f"policy denies it ({reasons})" + (", yet it passed" if passed else "")
 
-    def denies(self, tried: Tried) -> bool:
-        """Whether the objects are known to stop a flow."""
-        decision = self.decide(tried)
+    def denies(self, flow: Tried) -> bool:
+        """Return whether the flow is predicted to be denied."""
+        decision = self.decide(flow)
         return decision is not None and not decision.allowed
 
-    def disagrees(self, tried: Tried) -> bool:
-        """Whether what was done is not what the objects say."""
-        decision = self.decide(tried)
-        return decision is not None and decision.allowed is not (tried.fate is Fate.PASSED)
+    def disagrees(self, flow: Tried) -> bool:
+        """Return whether the observed result contradicts the prediction."""
+        decision = self.decide(flow)
+        return decision is not None and decision.allowed is not (flow.fate is Fate.PASSED)
 
-    def unlike_database(self, tried: Tried) -> str:
-        """Why what became of a flow says nothing about the database's own pods; "" where it does.
+    def unlike_database(self, flow: Tried) -> str:
+        """Return the reason why the result does not apply to the real database pods; "" if it does.
 
-        Ours wear the role's label, and live in another namespace: objects may be about the ones and not the others.
+        Test pods have the role's labels but run in another namespace, so policies may treat them differently.
         """
-        ours = [end for end in (tried.source, tried.target) if (end.party, end.role) == (Party.ROLE, DATABASE)]
-        if unread := sorted({end.region for end in ours} & self._unread):
-            return f"nobody could read whether policy of {listed(unread)} treats pods of the trial as the database's"
-        if self._unlisted(tried):
+        test_pods = [end for end in (flow.source, flow.target) if (end.party, end.role) == (Party.ROLE, DATABASE)]
+        if unread := sorted({end.region for end in test_pods} & self._unread):
+            return f"the policy of {listed(unread)} could not be read, so it may treat test pods differently"
+        if self._unlisted(flow):
             return (
                 "a network set or ipBlock lists pods by address and did not list the probe pod, so the result does not "
-                "apply to the listed pods: keep the list with a controller that follows pod labels"
+                "apply to the listed pods: maintain the list with a controller that follows pod labels"
             )
-        decision, own = self.decide(tried), self._of_database._predict(tried) if ours else None
-        if decision is None or own is None or decision.allowed is own.allowed:
+        decision, real = self.decide(flow), self._of_database._predict(flow) if test_pods else None
+        if decision is None or real is None or decision.allowed is real.allowed:
             return ""
-        home = database_of(self._plan).namespace(ours[0].region)
-        said = ("deny", "allow")
+        namespace = database_of(self._plan).namespace(test_pods[0].region)
+        verbs = ("denies", "allows")
         return (
-            f"the objects {said[decision.allowed]} it for pods of the trial, in namespace {ours[0].namespace}, and "
-            f"{said[own.allowed]} it for the database's own, in {home}, of which nothing was learnt: give the trial's "
-            "namespace the same policies, or use cluster-wide ones that select by role label, not by address"
+            f"policy {verbs[decision.allowed]} it for test pods in namespace {test_pods[0].namespace} but "
+            f"{verbs[real.allowed]} it for database pods in {namespace}: copy the policies to the test "
+            "namespace, or use cluster-wide policies that select by role label, not by address"
         )
 
     @cached_property
     def _of_database(self) -> Said:
-        """The same, if the trial's database pods were real ones: namespace, account, labels, ports, address."""
+        """A predictor that gives database test pods the namespace, account, labels, ports and address of real ones."""
         pods = database_pods(self._plan, self._policies)
-        own = {pod.region: self._by_address[pod.address] for pod in pods if pod.address is not None}
-        return Said(self._plan, self._policies, self._participants, own)
+        real = {pod.region: self._by_address[pod.address] for pod in pods if pod.address is not None}
+        return Said(self._plan, self._policies, self._participants, real)
 
-    def _made_up(self, party: Participant) -> Endpoint:
-        """A participant as engines know it."""
-        made_up = endpoint_of(self._plan, party)
-        own = self._taken_for.get(party.region)
-        if own is None or (party.party, party.role) != (Party.ROLE, DATABASE):
-            return made_up
-        # The role's labels are taken as they are meant: whether the real pods have them is for NET-POL-002 to say.
-        labels = {**own.labels, **made_up.labels}
-        return replace(own, name=party.name, node=party.node, labels=labels)
+    def _made_up(self, participant: Participant) -> Endpoint:
+        endpoint = endpoint_of(self._plan, participant)
+        real = self._taken_for.get(participant.region)
+        if real is None or (participant.party, participant.role) != (Party.ROLE, DATABASE):
+            return endpoint
+        # Use the planned role labels; NET-POL-002 verifies that the real pods have them.
+        labels = {**real.labels, **endpoint.labels}
+        return replace(real, name=participant.name, node=participant.node, labels=labels)
 
 
-def endpoint_of(plan: Plan, party: Participant) -> Endpoint:
-    """A participant as policy engines see it."""
-    kind = _KINDS.get(party.party, EndpointKind.POD)
-    role, intent = role_of(party), plan.policy
+def endpoint_of(plan: Plan, participant: Participant) -> Endpoint:
+    """Convert a participant to an endpoint of the policy model."""
+    kind = _KINDS.get(participant.party, EndpointKind.POD)
+    role, intent = role_of(participant), plan.policy
     return Endpoint(
-        party.name,
+        participant.name,
         kind,
-        party.address,
-        "" if kind is EndpointKind.EXTERNAL else party.region,
-        party.namespace,
-        party.node,
+        participant.address,
+        "" if kind is EndpointKind.EXTERNAL else participant.region,
+        participant.namespace,
+        participant.node,
         "default" if kind is EndpointKind.POD else "",
-        intent.labels(role, party.region) if role and intent else {},
+        intent.labels(role, participant.region) if role and intent else {},
     )
 
 
-def _ends(tried: Tried, decision: Decision) -> Iterator[str]:
-    """The ends that explain the decision: the first that denies, or both that allow."""
-    ends = (("egress", tried.source, decision.egress), ("ingress", tried.target, decision.ingress))
-    for direction, party, end in ends:
+def _ends(flow: Tried, decision: Decision) -> Iterator[str]:
+    """Explain the first direction that denies the flow, or both if it is allowed."""
+    ends = (("egress", flow.source, decision.egress), ("ingress", flow.target, decision.ingress))
+    for direction, participant, end in ends:
         if decision.allowed or not end.allowed:
-            yield f"{direction}: {_rule(end, party.region)}"
+            yield f"{direction}: {_rule(end, participant.region)}"
             if not decision.allowed:
                 return
 
 
 def _rule(end: EndDecision, region: str) -> str:
-    known = _END_WORDS.get(end.decider)
-    if known is not None:
-        return known.format(region=region or "no region")
+    template = _END_WORDS.get(end.decider)
+    if template is not None:
+        return template.format(region=region or "no region")
     if end.decider.startswith("tier/"):
         return f"no rule of {region} allows it ({end.decider})"
     if end.decider.startswith("profile/"):

@@ -1,4 +1,4 @@
-"""NET-POL: what is open without a policy, and when a policy takes hold."""
+"""Verify baseline connectivity and policy propagation to relabelled or recreated pods (NET-POL-001, 015)."""
 
 from __future__ import annotations
 
@@ -26,111 +26,103 @@ from analysis.policy.judges.observed import Fate, Tried, role_of
 from analysis.policy.judges.predicted import Said
 
 BEFORE = "before"
-"""How the detail of a trial begins that was made before the pod had its label."""
+"""Prefix of `FlowTrial.detail` for probes sent before the pod was labelled."""
 
 
 def judge_baseline(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
-    """NET-POL-001: between pods of different clusters that no policy is about, the probed ports are open."""
+    """Verify that pods without a role reach each other across clusters (NET-POL-001)."""
     return judge_passing(
         plan,
         policies,
         enforcement,
         [
-            tried
-            for tried in flows_of(enforcement)
-            if tried.direct
-            and tried.crosses
-            and (tried.source.party, tried.target.party) == (Party.STRANGER, Party.STRANGER)
+            flow
+            for flow in flows_of(enforcement)
+            if flow.direct
+            and flow.crosses
+            and (flow.source.party, flow.target.party) == (Party.STRANGER, Party.STRANGER)
         ],
-        expected="between pods of different clusters that no policy is about, every probed port is open",
-        key=lambda tried: (tried.source.region, tried.target.region),
+        expected="pods without a role reach each other across clusters on every probed port",
+        key=lambda flow: (flow.source.region, flow.target.region),
         required={
             (a.name, b.name): f"pods of {a.name} without a role -> pods of {b.name} without a role"
             for a, b in plan.ordered_pairs()
         },
-        remedy="find the policy, or the packet filter, that is about pods which it was not meant for",
+        what="cross-cluster probes between pods without a role",
     )
 
 
 def judge_new_connections(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
-    """NET-POL-015: policy takes hold of a pod that gets its label later, and of one made anew, for new connections.
-
-    Connections that were there before may go on, as conntrack has it; that is told, and judged by nobody.
-    """
-    intent, said = intent_of(plan), Said(plan, policies, enforcement.participants)
-    flows = [tried for tried in flows_of(enforcement) if tried.trial.mode in (Way.LABELLED_LATER, Way.AFTER_RESTART)]
-    after, unlike = about_database((tried for tried in flows if not _unlabelled(tried)), said)
-    let_in = [tried for tried in after if tried.fate is Fate.PASSED and meant(intent, tried) is False]
-    ways = ways_of(enforcement)
-    shut_out = [tried for tried in after if tried.fate is Fate.STOPPED and meant(intent, tried) and ways.is_open(tried)]
-    doubtful = [
-        tried
-        for tried in after
-        if tried.fate is Fate.UNDECIDED
-        or (tried.fate is Fate.STOPPED and meant(intent, tried) is False and tried.doubt)
-        or (tried.fate is Fate.STOPPED and meant(intent, tried) and tried not in shut_out)
+    """Verify that policy applies to new connections to a relabelled or recreated pod (NET-POL-015)."""
+    intent, predictor = intent_of(plan), Said(plan, policies, enforcement.participants)
+    flows = [flow for flow in flows_of(enforcement) if flow.trial.mode in (Way.LABELLED_LATER, Way.AFTER_RESTART)]
+    after, unrepresentative = about_database((flow for flow in flows if not _unlabelled(flow)), predictor)
+    not_denied = [flow for flow in after if flow.fate is Fate.PASSED and meant(intent, flow) is False]
+    paths = ways_of(enforcement)
+    blocked = [flow for flow in after if flow.fate is Fate.STOPPED and meant(intent, flow) and paths.is_open(flow)]
+    inconclusive = [
+        flow
+        for flow in after
+        if flow.fate is Fate.UNDECIDED
+        or (flow.fate is Fate.STOPPED and meant(intent, flow) is False and flow.doubt)
+        or (flow.fate is Fate.STOPPED and meant(intent, flow) and flow not in blocked)
     ]
-    never_open = [tried for tried in flows if _unlabelled(tried) and tried.fate is not Fate.PASSED]
+    failed_controls = [flow for flow in flows if _unlabelled(flow) and flow.fate is not Fate.PASSED]
     required: dict[Hashable, str] = {
-        (region.name, mode): f"a pod of {region.name} {words}"
+        (region.name, mode): f"a pod of {region.name} {text}"
         for region in plan.regions
-        for mode, words in ((Way.LABELLED_LATER, "that gets its label later"), (Way.AFTER_RESTART, "made anew"))
+        for mode, text in ((Way.LABELLED_LATER, "that is labelled later"), (Way.AFTER_RESTART, "that is recreated"))
     }
     return conclude(
-        expected="policy holds for every new connection to a pod, from the moment that it has its label",
-        examined=len(after) - len(doubtful),
-        what="new connections after a change",
+        expected="policy applies to new connections to a pod that is labelled later or recreated",
+        examined=len(after) - len(inconclusive),
+        what="new connections to relabelled or recreated pods",
         violations=[
-            *(let_through(group, said) for group in by_pair(let_in).values()),
-            *(_shut_out(group) for group in by_pair(shut_out).values()),
+            *(let_through(group, predictor) for group in by_pair(not_denied).values()),
+            *(_shut_out(group) for group in by_pair(blocked).values()),
         ],
         gaps=[
             *gaps_of(enforcement, "participants", "trials", "changes"),
-            *unlike,
-            *(open_question(group) for group in by_pair(doubtful).values()),
-            *(_never_open(group) for group in by_pair(never_open).values()),
-            *untried(required, {(tried.target.region, tried.trial.mode) for tried in flows}),
+            *unrepresentative,
+            *(open_question(group) for group in by_pair(inconclusive).values()),
+            *(_never_open(group) for group in by_pair(failed_controls).values()),
+            *untried(required, {(flow.target.region, flow.trial.mode) for flow in flows}),
         ],
         warnings=tuple(_established(enforcement)),
-        remedy="see whether the node's agent follows changes of labels and new pods",
     )
 
 
-def _unlabelled(tried: Tried) -> bool:
-    """Whether it was made before the pod had its label."""
-    return tried.trial.mode is Way.LABELLED_LATER and tried.trial.detail.startswith(BEFORE)
+def _unlabelled(flow: Tried) -> bool:
+    return flow.trial.mode is Way.LABELLED_LATER and flow.trial.detail.startswith(BEFORE)
 
 
 def _shut_out(group: list[Tried]) -> Finding:
-    cause = "the agent has not taken the change up: to it the pod still is what it was"
-    return Finding(subject(group[0]), f"{kinds(group)} to get through", "nothing came through", cause)
+    cause = "the CNI agent has not processed the pod change"
+    return Finding(subject(group[0]), f"{kinds(group)} to be allowed", f"{kinds(group)} blocked", cause)
 
 
 def _never_open(group: list[Tried]) -> Finding:
-    expected = f"{kinds(group)} to get through before the pod has its label, as the control"
-    return Finding(subject(group[0]), expected, "nothing came through")
+    expected = f"{kinds(group)} to be allowed before the pod is labelled (control)"
+    return Finding(subject(group[0]), expected, f"{kinds(group)} did not pass before the pod was labelled")
 
 
 def _established(enforcement: Enforcement) -> Iterator[str]:
-    """What became of connections that were there before policy took hold."""
-    flows = [tried for tried in flows_of(enforcement) if tried.trial.mode is Way.ESTABLISHED]
-    for fate, words in ((Fate.PASSED, "went on"), (Fate.STOPPED, "ended")):
-        if alike := [tried for tried in flows if tried.fate is fate]:
-            where = listed(dict.fromkeys(f"{tried.target.region}" for tried in alike))
-            yield (
-                f"of the connections that were there before the policy, {len(alike)} to pods of {where} {words}: "
-                f"whoever is connected when a policy comes is {'not touched' if fate is Fate.PASSED else 'cut off'}"
-            )
+    """Report on established connections. They are not judged, since conntrack may keep them open."""
+    flows = [flow for flow in flows_of(enforcement) if flow.trial.mode is Way.ESTABLISHED]
+    for result, text in ((Fate.PASSED, "stayed open"), (Fate.STOPPED, "stalled")):
+        if group := [flow for flow in flows if flow.fate is result]:
+            regions = listed(dict.fromkeys(f"{flow.target.region}" for flow in group))
+            yield f"established connections to pods of {regions} {text} under the new policy ({len(group)} tested)"
 
 
 def enforced_in(plan: Plan, enforcement: Enforcement) -> frozenset[str]:
-    """The regions where policy was seen to stop something on its way to database pods."""
+    """Return the regions with a confirmed denial of ingress to a database pod."""
     intent = intent_of(plan)
     return frozenset(
-        tried.target.region
-        for tried in flows_of(enforcement)
-        if tried.fate is Fate.STOPPED
-        and not tried.doubt
-        and role_of(tried.target) == DATABASE
-        and meant(intent, tried) is False
+        flow.target.region
+        for flow in flows_of(enforcement)
+        if flow.fate is Fate.STOPPED
+        and not flow.doubt
+        and role_of(flow.target) == DATABASE
+        and meant(intent, flow) is False
     )

@@ -1,4 +1,4 @@
-"""NET-POL-016: does each cluster's policy engine know the database pods of the other clusters?"""
+"""Verify that each cluster's policy engine can identify remote database pods (NET-POL-016)."""
 
 from __future__ import annotations
 
@@ -16,95 +16,91 @@ from analysis.policy.judges.labels import database_pods
 
 FEDERATION, NETWORK_SET, IDENTITY = "federation", "network-set", "identity"
 _CAUSES = {
-    FEDERATION: "the other cluster's API is not reached, or the credentials of its configuration have expired",
-    NETWORK_SET: "the set was written by hand, and pods have got other addresses since",
-    IDENTITY: "the agent has not read the identities of the other cluster from its store",
+    FEDERATION: "the remote API server is unreachable, or the RemoteClusterConfiguration's credentials have expired",
+    NETWORK_SET: "the set is maintained manually and pod addresses have changed",
+    IDENTITY: "the agent has not synced the identities from the remote cluster's kvstore",
 }
 
 
 def judge_remote_endpoints(plan: Plan, policies: Policies) -> Verdict:
-    """NET-POL-016: every engine knows the database pods of every other cluster, and nobody else as such."""
+    """Verify that federation, network sets or identities cover all remote database pods (NET-POL-016)."""
     remotes: defaultdict[tuple[str, str], list[RemoteKnowledge]] = defaultdict(list)
-    for known in policies.remotes:
-        remotes[known.region, known.remote].append(known)
+    for view in policies.remotes:
+        remotes[view.region, view.remote].append(view)
     gaps = gap_findings(policies.gaps, "remotes", "endpoints")
     unread = {gap.region for gap in policies.gaps if gap.concerns("remotes", "endpoints")}
     violations: list[Finding] = []
     examined = 0
-    for here, there in plan.ordered_pairs():
-        told = remotes.get((here.name, there.name), [])
-        subject = f"engine of {here.name}, pods of {there.name}"
-        if not told:
-            if here.name not in unread:
-                cause = "the engine knows pods of its own cluster only: their addresses match no selector elsewhere"
-                observed = "neither federation, nor network sets, nor identities of that cluster"
-                violations.append(Finding(subject, "to be known by their labels", observed, cause))
+    for local, remote in plan.ordered_pairs():
+        views = remotes.get((local.name, remote.name), [])
+        subject = f"engine of {local.name}, pods of {remote.name}"
+        if not views:
+            if local.name not in unread:
+                cause = "the policy engine has only local endpoints, so remote pods match no selector"
+                observed = "no federation, network set or identities for the remote cluster"
+                violations.append(Finding(subject, "remote pods to be selectable by label", observed, cause))
             continue
-        examined += len(told)
-        apart = [known for known in told if known.in_sync is False]
-        if apart:
-            where = f" on {listed(known.node for known in apart)}" if apart[0].node else ""
-            observed = f"{apart[0].source}{where} is not in sync: {apart[0].detail or 'the engine gives no reason'}"
-            layer = Layer.CONTROL if apart[0].source == FEDERATION else None
-            cause = _CAUSES[apart[0].source]
-            violations.append(Finding(subject, "to be known, and in sync", observed, cause, layer))
+        examined += len(views)
+        unsynced = [view for view in views if view.in_sync is False]
+        if unsynced:
+            on_nodes = f" on {listed(view.node for view in unsynced)}" if unsynced[0].node else ""
+            observed = f"{unsynced[0].source}{on_nodes} is not in sync: {unsynced[0].detail or 'no reason reported'}"
+            layer = Layer.CONTROL if unsynced[0].source == FEDERATION else None
+            cause = _CAUSES[unsynced[0].source]
+            violations.append(Finding(subject, "to be in sync", observed, cause, layer))
             continue
-        if there.name not in unread:
-            violations += _addresses(plan, policies, there.name, told, subject)
-        if all(known.in_sync is None and known.source == FEDERATION for known in told):
-            gaps.append(
-                Finding(subject, "to be told whether they are known", told[0].detail or "the engine does not tell")
-            )
+        if remote.name not in unread:
+            violations += _addresses(plan, policies, remote.name, views, subject)
+        if all(view.in_sync is None and view.source == FEDERATION for view in views):
+            gaps.append(Finding(subject, "a federation sync status", views[0].detail or "no status reported"))
     return conclude(
-        expected="every cluster's policy engine knows the database pods of every other cluster",
+        expected="every cluster's policy engine can identify the database pods of every other cluster",
         examined=examined,
-        what="records of other clusters' pods",
+        what="remote endpoint sources",
         violations=violations,
         gaps=gaps,
-        remedy="federate the endpoints (RemoteClusterConfiguration, Cluster Mesh), or keep labelled GlobalNetworkSets "
-        "of the other regions' pods in each cluster",
     )
 
 
 def _addresses(
-    plan: Plan, policies: Policies, remote: str, told: Iterable[RemoteKnowledge], subject: str
+    plan: Plan, policies: Policies, remote: str, views: Iterable[RemoteKnowledge], subject: str
 ) -> list[Finding]:
-    """Findings about the addresses that an engine holds for those of the remote database pods."""
+    """Return violations for missing and stale addresses of remote database pods."""
     pods = [pod for pod in database_pods(plan, policies) if pod.region == remote and pod.address is not None]
     others = [pod for pod in policies.endpoints if pod.region == remote and pod not in pods and pod.address is not None]
     lacking: defaultdict[tuple[str, str], list[RemoteKnowledge]] = defaultdict(list)
-    found = []
-    for known in _together(told):
-        if known.source == FEDERATION and not known.networks:
-            continue  # Typha says that it knows all of them, and not whom
-        if missing := [pod for pod in pods if not any(pod.address in network for network in known.networks)]:
+    findings = []
+    for view in _together(views):
+        if view.source == FEDERATION and not view.networks:
+            continue  # Typha reports a sync status but no addresses
+        if missing := [pod for pod in pods if not any(pod.address in network for network in view.networks)]:
             names = listed(f"{pod.name} ({pod.address})" for pod in missing)
-            lacking[known.source, names].append(known)
-        elif known.source == NETWORK_SET and (
-            strange := [pod for pod in others if not pod.host_network and _alone(known, pod.address)]
+            lacking[view.source, names].append(view)
+        elif view.source == NETWORK_SET and (
+            unrelated := [pod for pod in others if not pod.host_network and _alone(view, pod.address)]
         ):
-            names = listed(f"{pod.namespace}/{pod.name} ({pod.address})" for pod in strange)
-            cause = "an address that a database pod had is another pod's now, which is let in for it"
-            found.append(Finding(subject, "nobody else to pass for one", f"{known.source} holds {names}", cause))
-    for (source, names), alike in lacking.items():
-        nodes = listed(known.node for known in alike if known.node)
-        who = f"{source} on {nodes}" if nodes else source
-        found.append(Finding(subject, "all of its database pods to be known", f"{who} lacks {names}", _CAUSES[source]))
-    return found
+            names = listed(f"{pod.namespace}/{pod.name} ({pod.address})" for pod in unrelated)
+            cause = "a former database pod address was reassigned, and the new pod inherits its access"
+            findings.append(Finding(subject, "only database pod addresses", f"{view.source} lists {names}", cause))
+    for (source, names), group in lacking.items():
+        nodes = listed(view.node for view in group if view.node)
+        origin = f"{source} on {nodes}" if nodes else source
+        findings.append(Finding(subject, "all database pod addresses", f"{origin} lacks {names}", _CAUSES[source]))
+    return findings
 
 
-def _together(told: Iterable[RemoteKnowledge]) -> Iterator[RemoteKnowledge]:
-    """The network sets as one, for a set may hold a single pod; everything else as it is."""
+def _together(views: Iterable[RemoteKnowledge]) -> Iterator[RemoteKnowledge]:
+    """Merge the network sets into one view, since each may list a single pod."""
     sets = []
-    for known in told:
-        if known.source == NETWORK_SET:
-            sets.append(known)
+    for view in views:
+        if view.source == NETWORK_SET:
+            sets.append(view)
         else:
-            yield known
+            yield view
     if sets:
-        yield replace(sets[0], networks=tuple(network for known in sets for network in known.networks))
+        yield replace(sets[0], networks=tuple(network for view in sets for network in view.networks))
 
 
 def _alone(known: RemoteKnowledge, address: object) -> bool:
-    """Whether a set names that very address; a whole range of pods is what its writer meant."""
+    """Return whether the set lists the address as a /32. A wider CIDR includes other pods deliberately."""
     return any(network.prefixlen == network.max_prefixlen and address == network[0] for network in known.networks)

@@ -1,4 +1,4 @@
-"""NET-POL-017: deleting a policy opens what it denied."""
+"""Verify that deleting a NetworkPolicy restores the connections that it denied (NET-POL-017)."""
 
 from __future__ import annotations
 
@@ -18,25 +18,20 @@ _FILTERED = "a firewall outside network policy drops this traffic: it was blocke
 
 
 def judge_removal(plan: Plan, policies: Policies, removal: PolicyRemoval) -> Verdict:
-    """Verify that the connections which a temporary NetworkPolicy denied succeed after its deletion.
-
-    Met: between all regions, every connection is denied under the policy and succeeds afterwards.
-    Violated: one stays blocked while its control passes, and no policy of the user's explains that.
-    Inconclusive: a control fails, the user's policies decide a connection, or a pair of regions was not probed.
-    """
-    said = Said(plan, policies, removal.participants)
+    """Compare probes from before, during and after a temporary NetworkPolicy (NET-POL-017)."""
+    predictor = Said(plan, policies, removal.participants)
     stages = [tried_flows(removal.participants, trials) for trials in (removal.before, removal.during, removal.after)]
     by_problem: defaultdict[str, list[Tried]] = defaultdict(list)
     for before, during, after in zip(*stages, strict=True):
-        by_problem[_problem(said, before, during, after)].append(after)
+        by_problem[_problem(predictor, before, during, after)].append(after)
     reopened = by_problem.pop("", [])
     blocked = {cause: by_problem.pop(cause, []) for cause in (_STALE, _FILTERED)}
-    probed = {(tried.source.region, tried.target.region) for tried in stages[0]}
+    probed = {(flow.source.region, flow.target.region) for flow in stages[0]}
     pairs = product([region.name for region in plan.regions], repeat=2)
     return conclude(
         expected="connections that a temporary NetworkPolicy denies succeed once it is deleted",
         examined=len(reopened) + sum(map(len, blocked.values())),
-        what="connections under and after the temporary policy",
+        what="connections between test pods",
         violations=[
             Finding(subject(group[0]), f"{kinds(group)} to be open without the policy", "still blocked", cause)
             for cause, flows in blocked.items()
@@ -51,19 +46,19 @@ def judge_removal(plan: Plan, policies: Policies, removal: PolicyRemoval) -> Ver
             ),
             *(Finding(" -> ".join(pair), "to be probed", "not probed") for pair in pairs if pair not in probed),
         ],
-        remedy="look on both nodes for host firewall rules, and for rules or maps that the CNI agent left behind",
+        measured="all denied under the policy and allowed after its deletion",
     )
 
 
-def _problem(said: Said, before: Tried, during: Tried, after: Tried) -> str:
-    """Why a connection does not show the effect of the deletion; "" if it does."""
+def _problem(predictor: Said, before: Tried, during: Tried, after: Tried) -> str:
+    """Return the reason why a connection does not show the effect of the deletion; "" if it does."""
     if during.fate is Fate.PASSED:
         return "the temporary policy did not deny it: another policy allows it, or NetworkPolicy is not enforced"
     if after.fate is Fate.PASSED:
         return during.doubt
     if before.fate is Fate.PASSED:
         return after.doubt or _STALE
-    decision = said.decide(after)
+    decision = predictor.decide(after)
     if decision is None or not decision.allowed:
         return "it is blocked without the temporary policy too, and other policies may deny it"
     return before.doubt or after.doubt or _FILTERED

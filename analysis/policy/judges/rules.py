@@ -1,4 +1,4 @@
-"""NET-POL-003, 004: is there anything that the rules of the policies are about?"""
+"""Verify that policy selectors are satisfiable and match an endpoint (NET-POL-003, 004)."""
 
 from __future__ import annotations
 
@@ -20,31 +20,29 @@ from analysis.policy.model import DeadRule, Endpoint, EndpointKind, World
 from analysis.policy.read import world_of
 
 IMPOSSIBLE = frozenset({"unsatisfiable-selector", "unsatisfiable-by-implicit-labels"})
-"""What no labels whatever can satisfy."""
+"""Dead rule reasons: no label set can match."""
 
 NOBODY = frozenset({"matches-nobody-now", "policy-selects-nobody"})
-"""What somebody could satisfy, and nobody there is does."""
+"""Dead rule reasons: no existing endpoint matches."""
 
 _OF_RULE = re.compile(r"/(ingress|egress)(Deny)?/.*")
 _PROBE_LABEL = "meshproof/probe"
 _SOMEWHERE = IPv4Address("192.0.2.0")
-"""Of addresses that nobody has (RFC 5737)."""
+"""Base address for placeholder pods (RFC 5737)."""
 
 
 def judge_satisfiable(plan: Plan, policies: Policies) -> Verdict:
-    """NET-POL-003: no selector asks for what no labels can be, like one label with two values."""
+    """Verify that no selector contradicts itself (NET-POL-003)."""
     world = world_of(policies, plan)
     dead = dead_rules(world)
     return conclude(
-        expected="no selector asks for what no pod can be: a label has one value",
+        expected="every selector is satisfiable",
         examined=len(world.policies),
         what="policies",
         violations=_findings((each for each in dead if each.reason in IMPOSSIBLE), "a selector that can match"),
         gaps=[*gap_findings(policies.gaps, "objects"), *_unreadable(dead)],
-        remedy='where any of several values will do, write them as one set: geography in {"us-east-2", "us-west-1"}, '
-        "or `||` in place of `&&`",
         warnings=[
-            f"{each.cluster}: {each.rule} never decides anything: {each.explanation}"
+            f"{each.cluster}: {each.rule} has no effect: {each.explanation}"
             for each in dead
             if each.reason not in IMPOSSIBLE | NOBODY | {"refused"}
         ],
@@ -52,7 +50,7 @@ def judge_satisfiable(plan: Plan, policies: Policies) -> Verdict:
 
 
 def judge_matching(plan: Plan, policies: Policies) -> Verdict:
-    """NET-POL-004: every selector matches something that exists, or that the intent speaks of."""
+    """Verify that every selector matches an endpoint, a network set or a declared role (NET-POL-004)."""
     world = world_of(policies, plan)
     world = replace(world, endpoints=(*world.endpoints, *_declared(plan, policies)))
     dead = dead_rules(world) if policies.endpoints else ()
@@ -65,13 +63,11 @@ def judge_matching(plan: Plan, policies: Policies) -> Verdict:
         violations=_findings(unmatched, "selectors that match something"),
         gaps=[*gap_findings(policies.gaps, "objects", "endpoints", "namespaces"), *_unreadable(dead)],
         reference_gaps=gap_findings(policies.gaps, *inputs) if unmatched else (),
-        remedy="compare the selector's labels with those of the pods it was written for: kubectl get pods "
-        "-A --show-labels",
     )
 
 
 def _without_test_copies(plan: Plan, world: World, unmatched: list[DeadRule]) -> list[DeadRule]:
-    """Leave out what matches once the test pods exist, for policies in their namespace.
+    """Drop the rules in the test namespace that match while test pods exist.
 
     A namespaced policy has to be copied there to be tested, and selects nothing between runs.
     """
@@ -93,38 +89,37 @@ def _without_test_copies(plan: Plan, world: World, unmatched: list[DeadRule]) ->
 
 
 def _unreadable(dead: Iterable[DeadRule]) -> Iterator[Finding]:
-    """Policies that the cluster holds and the evaluator cannot read."""
     return _findings((each for each in dead if each.reason == "refused"), "a policy that can be evaluated")
 
 
 def _findings(dead: Iterable[DeadRule], expected: str) -> Iterator[Finding]:
-    """A finding for each policy, which tells its rules and why they are dead."""
+    """Yield one finding per policy and explanation."""
     by_policy: defaultdict[tuple[str, str, str], list[str]] = defaultdict(list)
     for each in dead:
         policy, rule = _parts(each.rule)
         by_policy[each.cluster, policy, each.explanation].append(rule)
     for (cluster, policy, explanation), rules in by_policy.items():
-        which = f"{listed(rules)}: " if all(rules) else ""
-        cause = "the rule decides nothing; what is not allowed elsewhere is dropped at the end" if which else None
-        yield Finding(f"{cluster}: {policy}", expected, f"{which}{explanation}", cause)
+        prefix = f"{listed(rules)}: " if all(rules) else ""
+        cause = "the rule never matches, so its traffic falls to other rules or the default deny" if prefix else None
+        yield Finding(f"{cluster}: {policy}", expected, f"{prefix}{explanation}", cause)
 
 
 def _parts(rule: str) -> tuple[str, str]:
-    """What a policy is called, and its rule, which is "" where the whole policy is meant."""
-    found = _OF_RULE.search(rule)
-    return (rule[: found.start()], found[0].lstrip("/")) if found else (rule, "")
+    """Split a path into (policy, rule); the rule is "" for the path of a policy."""
+    suffix = _OF_RULE.search(rule)
+    return (rule[: suffix.start()], suffix[0].lstrip("/")) if suffix else (rule, "")
 
 
 def _declared(plan: Plan, policies: Policies) -> Iterator[Endpoint]:
-    """Pods of the roles that the intent speaks of: a rule about clients is right before the first of them comes.
+    """Yield a placeholder pod per role and region: a rule for clients is valid before any client runs.
 
-    The database's own are there or are not: its rules are about those, where there are any.
+    The database role gets one only in regions without database pods.
     """
     intent = intent_of(plan)
-    there = {pod.region for pod in database_pods(plan, policies)}
+    deployed = {pod.region for pod in database_pods(plan, policies)}
     roles = [(role.name, region.name) for region in plan.regions for role in intent.roles]
     for number, (role, region) in enumerate(roles, 1):
-        if role == DATABASE and region in there:
+        if role == DATABASE and region in deployed:
             continue
         namespaces = {plan.database.namespace(region)} if plan.database else set()
         for namespace in sorted(namespaces | {intent.namespace} - {""}):

@@ -1,7 +1,6 @@
-"""NET-POL-019, 020: do peers of Cilium's policies say which cluster and which namespace they are of?
+"""Verify that peer selectors in Cilium policies state their cluster and namespace (NET-POL-019, 020).
 
-What a selector leaves out, the engine fills in, and not in the same way in every version and kind of policy: the own
-cluster or all of them, the own namespace or any. Whoever says both means the same everywhere.
+The default scope of a selector depends on the Cilium version and the policy kind. An explicit scope does not.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from analysis.policy.model import Endpoint
 from analysis.policy.read import world_of
 from analysis.policy.selectors.label_selector import Operator, Selector, matches, read_selector
 
-OTHERS = "only Cilium's selectors fill in what is left out in ways that differ"
+OTHERS = "only Cilium selectors have a default scope that varies by version and policy kind"
 LOCAL_BY_DEFAULT = "policy-default-local-cluster"
 OWN_NAMESPACE = "CiliumNetworkPolicy"
 _KINDS = (OWN_NAMESPACE, "CiliumClusterwideNetworkPolicy")
@@ -37,7 +36,7 @@ _SECTIONS = {
 
 @dataclass(frozen=True)
 class _Peer:
-    """A selector of peers in a policy about the database."""
+    """A peer selector in a policy that selects database pods."""
 
     policy: PolicyObject
     place: str
@@ -48,20 +47,20 @@ class _Peer:
         return f"{self.policy.region}: {self.policy.kind} {self.policy.name}, {self.place}"
 
     def values(self, key: str) -> frozenset[str] | None:
-        """The values that it names for a label, none for any; None where it does not name the label."""
+        """Return the values listed for a label: empty if it is tested without `In`, None if it is not tested."""
         named = [requirement for requirement in self.selector if requirement.key == key]
         if not named:
             return None
         return frozenset(value for each in named if each.operator is Operator.IN for value in each.values)
 
     def names(self, prefix: str) -> bool:
-        """Whether it names a label that begins like that."""
+        """Return whether the selector tests a label with this prefix."""
         return any(requirement.key.startswith(prefix) for requirement in self.selector)
 
 
 def judge_clusters_named(plan: Plan, policies: Policies) -> Verdict:
-    """NET-POL-019: every peer of a policy about the database says which clusters it is of, and there are such."""
-    expected = f"peers of policies about the database name their clusters ({CLUSTER})"
+    """Verify that every peer selector has an explicit, valid cluster scope (NET-POL-019)."""
+    expected = f"peer selectors in the database's policies name their clusters ({CLUSTER})"
     if plan.cni is not Cni.CILIUM_CLUSTERMESH:
         return not_applicable(expected, OTHERS)
     known = sorted(regions_by_mesh_name(plan))
@@ -72,57 +71,60 @@ def judge_clusters_named(plan: Plan, policies: Policies) -> Verdict:
         values = peer.values(CLUSTER)
         if values is None:
             local = settings.get((peer.policy.region, LOCAL_BY_DEFAULT))
-            version = settings.get((peer.policy.region, "version"), "this version")
-            meaning = {
-                "true": f"in {version}, as it is set, that is the own cluster only",
-                "false": f"in {version}, as it is set, that is every cluster",
-            }.get(local or "", "up to 1.18 that is every cluster, from 1.19 on the own one")
-            violations.append(Finding(peer.subject, f"{CLUSTER} to be named", f"it is not: {meaning}"))
-        elif strange := sorted(values.difference(known)):
-            guesses = listed(f"{name}{did_you_mean(name, known)}" for name in strange)
+            version = settings.get((peer.policy.region, "version"), "unknown version")
+            scope = {
+                "true": f"the local cluster only ({version}, {LOCAL_BY_DEFAULT}=true)",
+                "false": f"every cluster ({version}, {LOCAL_BY_DEFAULT}=false)",
+            }.get(local or "", "every cluster up to Cilium 1.18, and the local cluster from 1.19")
+            violations.append(Finding(peer.subject, f"a match on {CLUSTER}", f"no cluster label; selects {scope}"))
+        elif unknown := sorted(values.difference(known)):
+            guesses = listed(f"{name}{did_you_mean(name, known)}" for name in unknown)
             violations.append(Finding(peer.subject, f"clusters of the mesh: {listed(known)}", guesses))
     return conclude(
         expected=expected,
         examined=len(peers),
-        what="selectors of peers",
+        what="peer selectors",
         violations=violations,
         gaps=gap_findings(policies.gaps, "objects"),
-        remedy=f"add {{key: {CLUSTER}, operator: In, values: [{', '.join(known)}]}} to matchExpressions, with "
-        "those clusters that are meant",
+        remedy=f"add {{key: {CLUSTER}, operator: In, values: [{', '.join(known)}]}} to matchExpressions, "
+        "keeping only the intended clusters",
     )
 
 
 def judge_namespaces_named(plan: Plan, policies: Policies) -> Verdict:
-    """NET-POL-020: every peer of a policy about the database says which namespaces it is of, and there are such."""
-    expected = f"peers of policies about the database name their namespaces ({NAMESPACE})"
+    """Verify that every peer selector has an explicit, valid namespace scope (NET-POL-020)."""
+    expected = f"peer selectors in the database's policies name their namespaces ({NAMESPACE})"
     if plan.cni is not Cni.CILIUM_CLUSTERMESH:
         return not_applicable(expected, OTHERS)
-    there = sorted({namespace.name for namespace in policies.namespaces})
+    namespaces = sorted({namespace.name for namespace in policies.namespaces})
     violations = []
     peers = list(_peers(plan, policies))
     for peer in peers:
         values = peer.values(NAMESPACE)
         if values is None and not peer.names(NAMESPACE_LABELS):
-            own = peer.policy.kind == OWN_NAMESPACE
-            observed = f"it is not: that is {f'{peer.policy.namespace} alone' if own else 'any namespace'}"
-            cause = "the regions' namespaces differ" if own else "pods of anybody can wear a label"
-            violations.append(Finding(peer.subject, f"{NAMESPACE} to be named", observed, cause))
-        elif values and there and (strange := sorted(values.difference(there))):
-            guesses = listed(f"{name}{did_you_mean(name, there)}" for name in strange)
+            namespaced = peer.policy.kind == OWN_NAMESPACE
+            observed = (
+                f"no namespace label; selects {f'only {peer.policy.namespace}' if namespaced else 'every namespace'}"
+            )
+            cause = (
+                "the regions' namespaces differ" if namespaced else "a pod in any namespace can set the selected labels"
+            )
+            violations.append(Finding(peer.subject, f"a match on {NAMESPACE}", observed, cause))
+        elif values and namespaces and (unknown := sorted(values.difference(namespaces))):
+            guesses = listed(f"{name}{did_you_mean(name, namespaces)}" for name in unknown)
             violations.append(Finding(peer.subject, "namespaces that exist in some cluster", guesses))
     return conclude(
         expected=expected,
         examined=len(peers),
-        what="selectors of peers",
+        what="peer selectors",
         violations=violations,
         gaps=gap_findings(policies.gaps, "objects"),
         reference_gaps=gap_findings(policies.gaps, "namespaces"),
-        remedy=f"add k8s:{NAMESPACE} to the selector, with the namespaces that the peers run in",
     )
 
 
 def _peers(plan: Plan, policies: Policies) -> Iterator[_Peer]:
-    """Selectors of peers in policies that select the database's pods. Those of nodes and entities are no pods."""
+    """Yield the peer selectors of policies that select database pods, except those for reserved identities."""
     world = world_of(policies, plan)
     identities, members = Identities(world), {pod.address for pod in database_pods(plan, policies)}
     pods = [planned_pod(plan, region.name) for region in plan.regions]
@@ -152,7 +154,7 @@ def _selects(item: PolicyObject, spec: Mapping[str, Any], pod: Endpoint, labels:
 
 
 def _plain(document: Mapping[str, Any]) -> Selector:
-    """A selector whose keys say nothing of where their labels come from."""
+    """Parse a selector without Cilium's label source prefixes."""
     plain = {
         "matchLabels": {_key(key): value for key, value in (document.get("matchLabels") or {}).items()},
         "matchExpressions": [each | {"key": _key(each["key"])} for each in document.get("matchExpressions") or ()],

@@ -1,4 +1,4 @@
-"""NET-POL-018: does this suite read the published sample policy for what it is?"""
+"""Self-test the policy analysis on a published sample policy with known defects (NET-POL-018)."""
 
 from __future__ import annotations
 
@@ -6,24 +6,23 @@ from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.policy.sample import SAMPLE, Reading, read_sample
 
 
-def judge_sample(reading: Reading | None = None) -> Verdict:
-    """NET-POL-018: all of its rules are dead, so that it isolates the pods that it selects, from DNS too."""
-    reading = reading or read_sample()
+def judge_sample(result: Reading | None = None) -> Verdict:
+    """Verify that the analysis finds all rules of the sample dead and its pods isolated (NET-POL-018)."""
+    result = result or read_sample()
     subject = f"{SAMPLE.name} of the published guide"
     return conclude(
-        expected="the published sample policy is read as one that isolates everything: no rule alive, DNS blocked",
-        examined=reading.rules,
+        expected="the published sample policy evaluates to deny-all: every rule dead, DNS blocked",
+        examined=result.rules,
         what="rules of the sample",
         violations=()
-        if reading.isolates_everything
+        if result.isolates_everything
         else [
             Finding(
                 subject,
-                "all rules dead, everything denied both ways, DNS blocked",
-                reading.sentence,
-                "what is said of your policies by this version of the suite is not to be relied on",
+                "all rules dead, all ingress and egress denied, DNS blocked",
+                result.sentence,
+                "the policy analysis of this meshproof version is unreliable",
             )
         ],
-        remedy="report this as a defect of the suite",
-        warnings=(f"{subject}: {reading.sentence}",) if reading.isolates_everything else (),
+        warnings=(f"{subject}: {result.sentence}",) if result.isolates_everything else (),
     )

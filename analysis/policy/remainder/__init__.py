@@ -1,7 +1,6 @@
-"""The remainder: every flow that the policy objects allow to or from a database pod, minus the declared intent.
+"""Compute the remainder: the flows of a database pod that the policies allow and the intent does not declare.
 
-A set of flows is a condition on the attributes in `flows`. `calico` and `union` translate the rules that apply to a
-pod into such conditions, `intent` translates the plan, and `peers` says which peers can exist. `search` asks the
-solver of `analysis.policy.selectors.satisfiable` for a flow in the difference. Nothing is sampled.
-See docs/reference/areas/policy.md.
+A set of flows is a condition on the attributes in `flows`. `calico` and `additive` translate a pod's rules into such
+conditions, `intent` translates the plan, and `peers` defines the possible peers. `search` solves for a flow in the
+difference, without sampling. See docs/reference/areas/policy.md.
 """

@@ -1,4 +1,4 @@
-"""Kubernetes' and Cilium's rules as sets of flows: the symbolic counterpart of `analysis.policy.additive.Matcher`."""
+"""Translate Kubernetes and Cilium policy rules into flow sets; the symbolic form of `policy.additive.Matcher`."""
 
 from __future__ import annotations
 
@@ -35,29 +35,29 @@ _RESERVED = {
 
 
 def kubernetes_chains(world: World, engine: KubernetesEngine, pod: Endpoint, direction: Direction) -> Iterator[Chain]:
-    """The Admin tier, NetworkPolicy and the Baseline tier, as they apply to a pod."""
+    """Yield a pod's chains for the Admin tier, NetworkPolicy and the Baseline tier."""
     translator = _Translator(world, pod, EVERY)
 
     def tier(name: str) -> Chain:
         rules = engine.cluster_policies.rules(name, pod, direction)
         return Chain(tuple(translator.rule(rule, _ACTIONS.get(action, Action.DENY)) for action, rule in rules), False)
 
-    standing = engine.index.standing(pod, direction)
+    applied = engine.index.standing(pod, direction)
     yield tier("Admin")
-    yield Chain(tuple(translator.rule(rule, Action.ALLOW) for rule in standing.allowances), standing.isolated)
+    yield Chain(tuple(translator.rule(rule, Action.ALLOW) for rule in applied.allowances), applied.isolated)
     yield tier("Baseline")
 
 
 def cilium_chains(world: World, engine: CiliumEngine, pod: Endpoint, direction: Direction) -> Iterator[Chain]:
-    """The deny rules, then the allow rules, that apply to a pod."""
+    """Yield a pod's chain of deny rules, then its chain of allow rules."""
     options = world.options_of(pod.cluster)
     if options.enforcement_mode == "never":
         return
     by_cidr = any_of(_WORLD, _NODES) if "nodes" in options.cidr_match_mode.split(",") else _WORLD
-    translator, standing = _Translator(world, pod, by_cidr), engine.index.standing(pod, direction)
-    yield Chain(tuple(translator.rule(rule, Action.DENY) for rule in standing.denials), drops=False)
-    isolated = standing.isolated or options.enforcement_mode == "always"
-    yield Chain(tuple(translator.rule(rule, Action.ALLOW) for rule in standing.allowances), isolated)
+    translator, applied = _Translator(world, pod, by_cidr), engine.index.standing(pod, direction)
+    yield Chain(tuple(translator.rule(rule, Action.DENY) for rule in applied.denials), drops=False)
+    isolated = applied.isolated or options.enforcement_mode == "always"
+    yield Chain(tuple(translator.rule(rule, Action.ALLOW) for rule in applied.allowances), isolated)
 
 
 @dataclass(frozen=True)
@@ -81,7 +81,7 @@ class _Translator:
         for field in filter(None, peers.unknown.split(", ")):
             kind = _NODES if field.endswith("Nodes") else _WORLD
             if action is Action.ALLOW and field.endswith(("FQDNs", "Nodes", "Groups")):
-                # Whatever these resolve to is not a pod, and the intent lists pods only.
+                # These never resolve to pods, and the intent lists only pods.
                 yield all_of(kind, In(flows.NAME, frozenset(peers.domains or [f"selected by {field}"])))
             else:
                 yield all_of(kind, flows.unresolved(action))

@@ -1,4 +1,4 @@
-"""What the objects allow for one pod in one direction, in any dialect, and what makes that uncertain."""
+"""Collect the rule chains of a pod for any policy engine, and the features that they do not model."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from analysis.policy.unmodelled import subject_may_select, unmodelled_fields, un
 
 
 def chains_of(evaluator: Evaluator, pod: Endpoint, direction: Direction) -> tuple[Chain, ...]:
-    """The rules that apply to an endpoint of the evaluator's world; none apply to a hostNetwork pod."""
+    """Return the chains that apply to a pod in one direction; none apply to a hostNetwork pod."""
     world, engine = evaluator.world, evaluator.engine
     if pod.kind is not EndpointKind.POD:
         return ()
@@ -28,7 +28,7 @@ def chains_of(evaluator: Evaluator, pod: Endpoint, direction: Direction) -> tupl
 
 
 def not_modelled(evaluator: Evaluator, pod: Endpoint, direction: Direction, chains: tuple[Chain, ...]) -> Iterator[str]:
-    """One sentence for each kind, field or value that `chains` leave out and that may affect the pod."""
+    """Describe each kind, field or value that `chains` omit and that may affect the pod."""
     world, engine = evaluator.world, evaluator.engine
     yield from (f"{each} is of a kind that is not modelled" for each in unmodelled_kinds(world, pod, direction))
     refused = engine.view(pod.cluster).refused if isinstance(engine, CalicoEngine) else engine.refused

@@ -1,4 +1,4 @@
-"""Calico's tiers as sets of flows: the symbolic counterpart of `ClusterView.matches`."""
+"""Translate Calico tiers and rules into flow sets; the symbolic form of `ClusterView.matches`."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ _VXLAN = Match("encapsulated-by-pod", Action.DENY, all_of(over(Protocol.UDP), am
 
 
 def calico_chains(world: World, view: ClusterView, pod: Endpoint, direction: Direction) -> Iterator[Chain]:
-    """One chain for each tier that applies to a pod. Policies of host endpoints are not counted as its protection."""
+    """Yield a chain for each tier that applies to a pod. Host endpoint policies are ignored."""
     member = view.number(pod)
     if member is None:
         return
@@ -62,18 +62,18 @@ class _Translator:
 
     def rule(self, rule: Rule) -> Selector:
         sides = [(rule.source, flows.SOURCE_PORT), (rule.destination, flows.PORT)]
-        peer, own = sides if rule.direction is Direction.INGRESS else sides[::-1]
+        peer, local = sides if rule.direction is Direction.INGRESS else sides[::-1]
         return all_of(
             constant(not rule.ignored),
             among(flows.PROTOCOL, numbers_of(rule.protocols)),
             EVERY if len(rule.families) > 1 else any_of(*(_FAMILIES[each] for each in rule.families)),
             EVERY if rule.icmp is None else within(flows.ICMP, rule.icmp),
-            *self._own(*own),
+            *self._own(*local),
             *self._peer(*peer, rule.action),
         )
 
     def _own(self, side: Side, port: str) -> Iterator[Selector]:
-        """Conditions on the policed pod, which is known but for its IPv6 address."""
+        """Yield the conditions on the selected pod. Only its IPv6 address is unknown."""
         members, select = self.view.at(self.pod.address), self.view.index.select
         yield constant(side.peer.known is None or members & select(side.peer.known))
         yield constant(side.peer.excluded is None or not members & select(side.peer.excluded))
@@ -115,7 +115,7 @@ class _Translator:
         return Has(flows.CLUSTER) if self.world.options.federation else self._local
 
     def _selected(self, selector: Selector, *, by_domain: bool = False) -> Selector:
-        """Pods by their labels; network sets and host endpoints by their addresses."""
+        """Match pods by label, and network sets and host endpoints by address."""
         known = [self.view.known[number] for number in numbers_of(self.view.index.select(selector))]
         sets = [each for each in known if isinstance(each, NetworkSet)]
         return any_of(
@@ -126,7 +126,7 @@ class _Translator:
         )
 
     def _named_port(self, name: str, port: str, side: Side) -> Selector:
-        """A name resolves on the endpoints that the side selects, never through a network set."""
+        """Resolve a port name on the selected endpoints; network sets have no named ports."""
         selector = side.peer.known or EVERY
         known = [self.view.known[number] for number in numbers_of(self.view.index.select(selector))]
         on_pods = flows.peer_port(name, (each for each in known if isinstance(each, Endpoint)), port)
@@ -135,13 +135,13 @@ class _Translator:
             for host in known
             if isinstance(host, HostEndpoint)
             for address in host.addresses
-            for own, protocol, number in host.ports
-            if own == name
+            for port_name, protocol, number in host.ports
+            if port_name == name
         )
         return any_of(all_of(self._known_pods, selector.rewritten(_of_peer), on_pods), flows.sockets(on_hosts, port))
 
     def _backends(self, name: tuple[str, str], port: str, action: Action) -> Selector:
-        """The backends of a Service today, and the pods that its selector would add."""
+        """Match the current backends of a Service and the pods that its selector would add."""
         service = self.view.service(name)
         if service is None or not (service.selector or service.backends):
             return flows.unresolved(action)
@@ -176,7 +176,7 @@ def _domains(names: frozenset[str]) -> Selector:
 
 
 def _of_peer(test: Selector) -> Selector:
-    """A test of one of Calico's labels as a test of the peer pod's attribute."""
+    """Rewrite a test of a Calico label as a test of the peer pod's attribute."""
     if not isinstance(test, LabelTest):
         return test
     key = test.key

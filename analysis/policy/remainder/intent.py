@@ -1,4 +1,4 @@
-"""The declared intent as a set of flows."""
+"""Translate `policy.allow` of the environment file into a flow set."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _NAMED_PORT = Has(flows.PORT_NAME[PORT])
 
 
 def intended(plan: Plan, intent: PolicyPlan, world: World, pod: Endpoint, direction: Direction) -> Selector:
-    """The flows that a database pod may have: those in `intent.allow`, DNS queries, and ingress from its own node."""
+    """Return the flows permitted for a database pod: `intent.allow`, DNS queries and ingress from its own node."""
     names = {region.name: Identities(world).cluster_name(region.name) for region in plan.regions}
     clusters: dict[str, Selector] = {region: Equal(flows.CLUSTER, name) for region, name in names.items()}
     clusters[""] = NotIn(flows.CLUSTER, frozenset(names.values()))
@@ -29,17 +29,19 @@ def intended(plan: Plan, intent: PolicyPlan, world: World, pod: Endpoint, direct
     return any_of(*_declared(intent, clusters, pod.cluster, direction), implied)
 
 
-def _declared(intent: PolicyPlan, clusters: dict[str, Selector], home: str, direction: Direction) -> Iterator[Selector]:
+def _declared(
+    intent: PolicyPlan, clusters: dict[str, Selector], local_region: str, direction: Direction
+) -> Iterator[Selector]:
     for role in intent.roles:
         by_ports: dict[frozenset[int], list[Selector]] = {}
         for region, cluster in clusters.items():
-            peer, own = (role.name, region), (DATABASE, home)
-            if ports := intent.ports(peer, own) if direction is Direction.INGRESS else intent.ports(own, peer):
+            peer, local = (role.name, region), (DATABASE, local_region)
+            if ports := intent.ports(peer, local) if direction is Direction.INGRESS else intent.ports(local, peer):
                 by_ports.setdefault(ports, []).append(cluster)
-        for ports, where in by_ports.items():
+        for ports, peer_clusters in by_ports.items():
             yield all_of(
                 labelled({role.key: role.value}),
-                flows.EVERY if len(where) == len(clusters) else any_of(*where),
+                flows.EVERY if len(peer_clusters) == len(clusters) else any_of(*peer_clusters),
                 any_of(all_of(over(Protocol.TCP), among(PORT, ports)), _NAMED_PORT),
             )
 

@@ -1,4 +1,4 @@
-"""The peers that can exist: today's pods, any pod that could be created, nodes, and every other address."""
+"""Enumerate the possible peers of a pod: existing pods, pods that could be created, nodes and external addresses."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ _ANY_POD = all_of(Equal(KIND, flows.POD), Has(flows.HYPOTHETICAL), Has(flows.NAM
 
 
 class Peers:
-    """Classes of peers, each a condition. Methods take the attributes (`keys`) that the question at hand tests.
+    """Equivalence classes of peers, as conditions. In each method, `keys` are the attributes that the query tests.
 
-    An address belongs to the pod that has it today. Any pod can get a free address of its cluster's pod CIDR.
+    An address in use belongs to its current pod. A new pod can get any free address of its cluster's pod CIDR.
 
     Args:
-        plan: for the pod and node CIDRs.
-        world: for today's pods and namespaces.
-        transient: addresses that are not free, although no pod of `world` has them.
+        plan: provides the pod and node CIDRs.
+        world: provides the existing pods and namespaces.
+        transient: addresses in use by pods that are not in `world`.
     """
 
     def __init__(self, plan: Plan, world: World, transient: Iterable[IPv4Address] = ()) -> None:
@@ -35,10 +35,10 @@ class Peers:
         self._nodes = dual_stack({each.address for each in world.endpoints if each.kind not in _KINDS})
         self._taken = dual_stack({*transient, *(each.address for each in self.pods)})
 
-    def classes(self, keys: Collection[str], home: str) -> Iterator[Selector]:
-        """All peers. Those that exist, and those in the cluster `home`, come first: they are the better witnesses."""
-        yield from self.existing(sorted(self.pods, key=lambda pod: pod.cluster != home), keys)
-        regions = sorted(self._plan.regions, key=lambda region: region.name != home)
+    def classes(self, keys: Collection[str], local_region: str) -> Iterator[Selector]:
+        """Yield all classes. Existing and local peers come first, since they make better witnesses."""
+        yield from self.existing(sorted(self.pods, key=lambda pod: pod.cluster != local_region), keys)
+        regions = sorted(self._plan.regions, key=lambda region: region.name != local_region)
         yield from (all_of(self.hypothetical(region.name, keys), flows.IPV4) for region in regions)
         no_pod = pinned({}, _of_pods(keys))
         outside = (ALL_ADDRESSES | ALL_IPV6) - dual_stack(each.pod_cidr for each in regions) - self._taken - self._nodes
@@ -52,26 +52,26 @@ class Peers:
             yield all_of(_ANY_POD, Has(flows.CLUSTER), NotIn(flows.CLUSTER, planned))
 
     def existing(self, endpoints: Iterable[Endpoint], keys: Collection[str]) -> Iterator[Selector]:
-        """These endpoints, one class for all that agree in `keys`."""
+        """Yield a class for each group of endpoints that agree in `keys`."""
         tested = sorted({KIND, flows.CLUSTER, flows.NAME, flows.API_SERVER, *_of_pods(keys)})
-        alike: defaultdict[tuple[str | None, ...], list[IPv4Address]] = defaultdict(list)
+        groups: defaultdict[tuple[str | None, ...], list[IPv4Address]] = defaultdict(list)
         for each in endpoints:
-            alike[tuple(map(self._attributes(each).get, tested))].append(each.address)
-        for values, addresses in alike.items():
+            groups[tuple(map(self._attributes(each).get, tested))].append(each.address)
+        for values, addresses in groups.items():
             yield all_of(pinned(dict(zip(tested, values, strict=True)), tested), among(ADDRESS, addresses))
 
     def hypothetical(self, region: str, keys: Collection[str]) -> Selector:
-        """Any pod that could be created in a region. Existing namespaces keep their labels; new ones have any."""
+        """Match any pod that could be created in a region. Existing namespaces keep their labels."""
         tested = [key for key in keys if key.startswith(flows.NAMESPACE_LABEL)]
-        alike: defaultdict[Selector, set[str]] = defaultdict(set)
+        groups: defaultdict[Selector, set[str]] = defaultdict(set)
         for cluster, name in self._world.namespaces:
             if cluster == region:
-                alike[pinned(self._of_namespace(cluster, name), tested)].add(name)
+                groups[pinned(self._of_namespace(cluster, name), tested)].add(name)
         return all_of(
             _ANY_POD,
             Equal(flows.CLUSTER, self._cluster_name(region)),
             within(ADDRESS, (dual_stack([self._plan.region(region).pod_cidr]) - self._taken - self._nodes) | ALL_IPV6),
-            *(any_of(NotIn(flows.NAMESPACE, frozenset(names)), labels) for labels, names in alike.items()),
+            *(any_of(NotIn(flows.NAMESPACE, frozenset(names)), labels) for labels, names in groups.items()),
         )
 
     def _attributes(self, endpoint: Endpoint) -> dict[str, str]:
@@ -95,7 +95,7 @@ class Peers:
 
 
 def pinned(values: Mapping[str, str | None], keys: Iterable[str]) -> Selector:
-    """Each of the attributes `keys` has the given value, or is absent if none is given."""
+    """Require each attribute in `keys` to have the given value, or to be absent if none is given."""
     return all_of(*(Not(Has(key)) if (value := values.get(key)) is None else Equal(key, value) for key in sorted(keys)))
 
 

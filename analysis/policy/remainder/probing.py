@@ -1,4 +1,4 @@
-"""Chooses, for an excess, a flow that the probes can send."""
+"""Choose a flow that test pods can send to confirm that a rule allows undeclared traffic."""
 
 from __future__ import annotations
 
@@ -26,22 +26,22 @@ _SENDABLE = all_of(
 
 
 def probe_flow(
-    plan: Plan, world: World, excess: Excess, stand_in: Endpoint, vantage_points: Sequence[Endpoint]
+    plan: Plan, world: World, excess: Excess, test_pod: Endpoint, vantage_points: Sequence[Endpoint]
 ) -> Flow | None:
-    """A flow of the excess between a probe pod and one of the vantage points, or None if it has none.
+    """Return a flow of the excess between a test pod and a vantage point, or None if there is none.
 
     Args:
-        plan: a host outside the clusters is only connected to at the port that `plan.egress` declares.
-        world: has all of these endpoints.
-        excess: what is to be confirmed.
-        stand_in: a probe pod with the database's labels. It must be subject to the same rule as the database pod.
+        plan: external hosts are contacted only on the port in `plan.egress`.
+        world: contains all these endpoints.
+        excess: the flows to confirm.
+        test_pod: has the database's labels, and must be subject to the same rule as the database pod.
         vantage_points: pods, nodes and the egress host, in order of preference.
     """
     peers, evaluator, keys = Peers(plan, world), Evaluator(world), keys_of(excess.flows)
     ingress = excess.direction is Direction.INGRESS
-    for peer in (each for each in vantage_points if each is not stand_in):
+    for peer in (each for each in vantage_points if each is not test_pod):
         (usable,) = peers.existing([peer], keys)
-        if peer.kind is not EndpointKind.POD:  # no listener is opened there, and only TCP answers without one
+        if peer.kind is not EndpointKind.POD:  # it has no test listener, and only TCP responds without one
             usable = all_of(usable, over(Protocol.TCP))
         if peer.kind is EndpointKind.EXTERNAL:
             usable = all_of(usable, among(flows.PORT, [plan.egress.port] if plan.egress and not ingress else []))
@@ -50,7 +50,7 @@ def probe_flow(
             port = witness.port if protocol in WITH_PORTS else 0
             probed, real = (
                 Flow(peer, pod, protocol, port) if ingress else Flow(pod, peer, protocol, port)
-                for pod in (stand_in, excess.pod)
+                for pod in (test_pod, excess.pod)
             )
             deciders = {evaluator.end(each, excess.direction).decider for each in (probed, real)}
             if len(deciders) == 1 or all(each.startswith("profile/") for each in deciders):
@@ -59,7 +59,7 @@ def probe_flow(
 
 
 def labels_to_probe(plan: Plan, world: World, excess: Excess, namespace: str) -> tuple[str, dict[str, str]] | None:
-    """Region and labels with which a new pod of this namespace, under its default account, is a peer of the excess."""
+    """Return the region and labels that make a new pod (default service account) a peer of the excess, or None."""
     keys = keys_of(excess.flows)
     fixed = {flows.NAMESPACE: namespace, flows.ACCOUNT: "default"}
     absent = [*flows.PORT_NAME.values(), *(key for key in keys if key.startswith(flows.ACCOUNT_LABEL))]

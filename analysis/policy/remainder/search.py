@@ -1,4 +1,4 @@
-"""Subtracts the intent from what each rule allows, for every database pod and each direction on its own."""
+"""Find the policy rules that allow undeclared flows, per database pod and direction."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Excess:
         pod: the first database pod of its cluster that has them.
         rule: the rule's path, or `DEFAULT_ALLOW`.
         internal: the peers are database pods too.
-        peer: the witness's peer, in words.
+        peer: a description of the witness's peer.
     """
 
     pod: Endpoint
@@ -41,10 +41,10 @@ class Excess:
 
 @dataclass(frozen=True)
 class Unknown:
-    """Why the remainder of a cluster is not known exactly in one direction.
+    """A reason why a cluster's remainder is inexact in one direction.
 
     Attributes:
-        may_deny: what is unknown could also close flows that were found to be open.
+        may_deny: the unmodelled feature could deny flows that were computed as allowed.
     """
 
     cluster: str
@@ -55,7 +55,7 @@ class Unknown:
 
 @dataclass(frozen=True)
 class Remainder:
-    """The objects allow nothing beyond the intent if both parts are empty."""
+    """The undeclared flows. If both fields are empty, the policies allow nothing beyond the intent."""
 
     excess: tuple[Excess, ...] = ()
     unknown: tuple[Unknown, ...] = ()
@@ -64,13 +64,13 @@ class Remainder:
 def remainder(
     plan: Plan, world: World, database: Sequence[Endpoint], transient: Iterable[IPv4Address] = ()
 ) -> Remainder:
-    """Everything that the objects allow to and from the database beyond `plan.policy`.
+    """Return the flows to and from the database that the policies allow beyond `plan.policy`.
 
     Args:
-        plan: with an intent that has the role `database`.
-        world: the policies, and today's pods.
-        database: the database's pods among `world.endpoints`.
-        transient: addresses of probe pods and terminating pods, which a network set may still list.
+        plan: its intent must have the role `database`.
+        world: the policies and existing pods.
+        database: the database pods among `world.endpoints`.
+        transient: addresses of test pods and terminating pods, which a network set may still list.
     """
     assert plan.policy is not None
     evaluator, search = Evaluator(world), _Search(plan, Peers(plan, world, transient), database)
@@ -102,19 +102,19 @@ class _Search:
             return
         self._examined.add((*key, flows))
         try:
-            found = list(self._witnesses(pod, all_of(none_of(UNRESOLVED), flows)))
-            if not found and UNRESOLVED.key in keys_of(flows) and any(self._witnesses(pod, flows)):
-                reason = f"what {rule} allows depends on a Service, group or node selector that is not resolved"
+            witnesses = list(self._witnesses(pod, all_of(none_of(UNRESOLVED), flows)))
+            if not witnesses and UNRESOLVED.key in keys_of(flows) and any(self._witnesses(pod, flows)):
+                reason = f"{rule} depends on a Service, group or node selector that is not resolved"
                 self.unknown.append(Unknown(pod.cluster, direction, reason))
         except UndecidedError:
             self.unknown.append(Unknown(pod.cluster, direction, f"the conditions of {rule} exceed the solver's limits"))
             return
-        for internal, part, witness in found:
+        for internal, part, witness in witnesses:
             peer = witness.describe_peer(self._peers.pods)
             self.excess.setdefault((*key, internal), Excess(pod, direction, rule, internal, part, witness, peer))
 
     def _witnesses(self, pod: Endpoint, flows: Selector) -> Iterator[tuple[bool, Selector, Witness]]:
-        """One witness with a peer outside the database, and one with a database pod, as far as there are any."""
+        """Yield at most one witness with a non-database peer and one with a database peer."""
         if not solve(flows, PACKETS):
             return
         outside, inside = all_of(none_of(self._role), flows), all_of(self._role, flows)
@@ -123,7 +123,7 @@ class _Search:
         if witness := find_witness(outside, self._peers.classes(keys, pod.cluster), self._ports):
             yield False, outside, witness
         else:
-            # A rule that admits other pods admits them with the database's label too, which is no second finding.
+            # A rule that admits other pods also admits them with the database label; do not report it twice.
             replicas += self._peers.classes(keys, pod.cluster)
         if witness := find_witness(inside, replicas, self._ports):
             yield True, inside, witness

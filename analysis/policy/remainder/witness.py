@@ -1,4 +1,4 @@
-"""One concrete flow out of a set, and its description."""
+"""Pick and describe a witness: a concrete example of a set of flows."""
 
 from __future__ import annotations
 
@@ -42,13 +42,13 @@ _SHOWN = 6
 
 @dataclass(frozen=True)
 class Witness:
-    """A flow between a policed pod and a peer.
+    """A flow between a selected pod and a peer.
 
     Attributes:
         peer: the peer's attributes (see `flows`) that the flow depends on.
         protocol: IANA number.
-        port: of the destination; meaningless for protocols without ports.
-        source_port: 0 if any will do.
+        port: the destination port; meaningless for protocols without ports.
+        source_port: 0 if unrestricted.
         extent: all protocols and ports of the set for this peer ("TCP 1-1023 and UDP 53").
     """
 
@@ -60,7 +60,7 @@ class Witness:
     extent: str
 
     def labels(self, prefix: str = flows.LABEL) -> dict[str, str]:
-        """The labels that the peer needs: its own, or by `prefix` those of its namespace or service account."""
+        """Return the labels that the peer needs; `prefix` chooses pod, namespace or service account labels."""
         return {key.removeprefix(prefix): value for key, value in sorted(self.peer.items()) if key.startswith(prefix)}
 
     @property
@@ -71,7 +71,7 @@ class Witness:
         return f"{name} {self.port}{source}" if name in WITH_PORTS else name
 
     def describe_peer(self, pods: Iterable[Endpoint]) -> str:
-        """The peer in words; `pods` are those that exist."""
+        """Describe the peer for a finding, by name if it is one of the existing `pods`."""
         peer, kind = self.peer, self.peer[flows.KIND]
         if flows.API_SERVER in peer:
             return "the Kubernetes API server"
@@ -95,50 +95,50 @@ class Witness:
         return f"a new pod of {peer[flows.CLUSTER]} ({', '.join(details)}, address {self.address})"
 
 
-def find_witness(wanted: Selector, peers: Iterable[Selector], ports: Sequence[int] = ()) -> Witness | None:
-    """A flow of the set with the first class of peers that has one, preferably over TCP and at one of `ports`.
+def find_witness(flow_set: Selector, peers: Iterable[Selector], ports: Sequence[int] = ()) -> Witness | None:
+    """Return a flow of the set for the first peer class that has one, preferring TCP and `ports`.
 
     Raises:
         UndecidedError: the solver's limits were exceeded.
     """
-    wanted = all_of(wanted, PACKETS)
-    peer = next((each for each in peers if solve(each, wanted)), None) if solve(wanted) else None
+    flow_set = all_of(flow_set, PACKETS)
+    peer = next((each for each in peers if solve(each, flow_set)), None) if solve(flow_set) else None
     if peer is None:
         return None
-    narrowed = all_of(peer, wanted)
-    for wish in (over(Protocol.TCP), over(Protocol.UDP), *(among(PORT, [port]) for port in ports)):
-        if solve(wish, narrowed):
-            narrowed = all_of(wish, narrowed)
-    found = solve(narrowed)
-    assert found is not None
-    lowest = {key: numbers.intervals[0][0] for key, numbers in found.numbers.items()}
-    address = (found.numbers[ADDRESS] & _EXAMPLES or found.numbers[ADDRESS]).intervals[0][0]
-    same_peer = all_of(pinned(found.texts, keys_of(wanted) - _DOMAINS.keys()), among(ADDRESS, [address]), wanted)
+    narrowed = all_of(peer, flow_set)
+    for preference in (over(Protocol.TCP), over(Protocol.UDP), *(among(PORT, [port]) for port in ports)):
+        if solve(preference, narrowed):
+            narrowed = all_of(preference, narrowed)
+    solution = solve(narrowed)
+    assert solution is not None
+    lowest = {key: numbers.intervals[0][0] for key, numbers in solution.numbers.items()}
+    address = (solution.numbers[ADDRESS] & _EXAMPLES or solution.numbers[ADDRESS]).intervals[0][0]
+    same_peer = all_of(pinned(solution.texts, keys_of(flow_set) - _DOMAINS.keys()), among(ADDRESS, [address]), flow_set)
     return Witness(
-        found.texts,
+        solution.texts,
         address_at(address),
         lowest[PROTOCOL],
         lowest[PORT],
-        0 if found.numbers[flows.SOURCE_PORT] == _PORTS else lowest[flows.SOURCE_PORT],
+        0 if solution.numbers[flows.SOURCE_PORT] == _PORTS else lowest[flows.SOURCE_PORT],
         listed(_extent(same_peer)),
     )
 
 
-def _extent(wanted: Selector) -> Iterator[str]:
+def _extent(flow_set: Selector) -> Iterator[str]:
     for protocol in WITH_PORTS:
-        if ports := _values(all_of(over(protocol), wanted), PORT):
+        if ports := _values(all_of(over(protocol), flow_set), PORT):
             ranges = (str(first) if first == last else f"{first}-{last}" for first, last in ports.intervals)
             yield f"{protocol.value} {listed(ranges, _SHOWN)}"
-    others = _values(all_of(none_of(over(*WITH_PORTS)), wanted), PROTOCOL)
+    others = _values(all_of(none_of(over(*WITH_PORTS)), flow_set), PROTOCOL)
     if len(others) > _SHOWN:
         yield f"{len(others)} other IP protocols"
     else:
         yield from (_NAMES.get(each, f"IP protocol {each}") for each in range(256) if each in others)
 
 
-def _values(wanted: Selector, key: str) -> IntervalSet:
-    """Every value that a numeric attribute takes in the set."""
+def _values(flow_set: Selector, key: str) -> IntervalSet:
+    """Return every value that a numeric attribute takes in the set."""
     values = IntervalSet()
-    while found := solve(none_of(within(key, values)), wanted):
-        values |= found.numbers[key]
+    while solution := solve(none_of(within(key, values)), flow_set):
+        values |= solution.numbers[key]
     return values

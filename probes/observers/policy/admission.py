@@ -1,7 +1,6 @@
-"""What an API server says to the policies that it has, when they are offered to it once more as a dry run.
+"""Resubmit each policy as a server-side dry run to detect rejected or pruned fields.
 
-What was applied is offered where the object still says it, as `kubectl apply` makes it do: fields that the server threw
-away when it came are no longer in the object itself.
+The last-applied configuration is used if present, since the stored object no longer has the pruned fields.
 """
 
 from __future__ import annotations
@@ -27,48 +26,52 @@ OFFERED = {
     "CiliumNetworkPolicy": "ciliumnetworkpolicies",
     "CiliumClusterwideNetworkPolicy": "ciliumclusterwidenetworkpolicies",
 }
-"""Kinds that are offered again, with the names of their collections. A staged policy is to be enforced one day."""
+"""Resource names by kind. Staged policies are included because they will be enforced later."""
 
 REFUSALS = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.UNPROCESSABLE_ENTITY})
 
 
 def offer_again(mesh: Mesh, objects: Iterable[PolicyObject]) -> Policies:
-    """Offer each policy to its cluster; nothing is stored. Where nobody may, that is a gap."""
-    offered = [one for one in objects if one.kind in OFFERED]
-    told = mesh.each(offered, lambda one: one.region, _offer)
+    """Dry-run each policy in its cluster. An error other than a validation failure becomes a gap."""
+    submitted = [policy for policy in objects if policy.kind in OFFERED]
+    results = mesh.each(submitted, lambda policy: policy.region, _offer)
     gaps = {}
     admissions = []
-    for one, answer in told:
-        if isinstance(answer, Admission):
-            admissions.append(answer)
+    for policy, result in results:
+        if isinstance(result, Admission):
+            admissions.append(result)
         else:
-            admissions.append(Admission(one.region, one.kind, one.namespace, one.name, None, message=str(answer)))
-            gaps[one.region, one.kind] = Gap(one.region, f"dry runs of {one.kind}", str(answer), ("admissions",))
+            admissions.append(
+                Admission(policy.region, policy.kind, policy.namespace, policy.name, None, message=str(result))
+            )
+            gaps[policy.region, policy.kind] = Gap(
+                policy.region, f"dry runs of {policy.kind}", str(result), ("admissions",)
+            )
     return Policies((), (), admissions=tuple(admissions), gaps=tuple(gaps.values()))
 
 
-def path_of(one: PolicyObject) -> str:
-    """Where the API has that object."""
-    namespace = f"/namespaces/{one.namespace}" if one.namespace else ""
-    return f"/apis/{one.api_version}{namespace}/{OFFERED[one.kind]}/{one.name}"
+def path_of(policy: PolicyObject) -> str:
+    """Return the object's API path."""
+    namespace = f"/namespaces/{policy.namespace}" if policy.namespace else ""
+    return f"/apis/{policy.api_version}{namespace}/{OFFERED[policy.kind]}/{policy.name}"
 
 
-def _offer(cluster: Cluster, one: PolicyObject) -> Admission:
-    """Raises ApiError when it cannot be asked."""
-    stored: KubeObject = json.loads(one.document)
-    offered = _as_applied(stored)
+def _offer(cluster: Cluster, policy: PolicyObject) -> Admission:
+    stored: KubeObject = json.loads(policy.document)
+    submitted = _as_applied(stored)
     try:
-        came_back = cluster.update(path_of(one), offered, dryRun="All", fieldValidation="Strict")
+        returned = cluster.update(path_of(policy), submitted, dryRun="All", fieldValidation="Strict")
     except ApiError as error:
         if error.status not in REFUSALS:
             raise
-        return Admission(one.region, one.kind, one.namespace, one.name, accepted=False, message=error.reason)
-    dropped = tuple(path for key in ("spec", "specs") for path in lost(offered.get(key), came_back.get(key), key))
-    return Admission(one.region, one.kind, one.namespace, one.name, accepted=True, dropped=dropped)
+        return Admission(
+            policy.region, policy.kind, policy.namespace, policy.name, accepted=False, message=error.reason
+        )
+    dropped = tuple(path for key in ("spec", "specs") for path in lost(submitted.get(key), returned.get(key), key))
+    return Admission(policy.region, policy.kind, policy.namespace, policy.name, accepted=True, dropped=dropped)
 
 
 def _as_applied(stored: KubeObject) -> KubeObject:
-    """What its owner applied, as far as the object says it, else the object itself."""
     metadata = stored["metadata"]
     try:
         applied = json.loads((metadata.get("annotations") or {})[APPLIED])
@@ -77,16 +80,16 @@ def _as_applied(stored: KubeObject) -> KubeObject:
     return {**applied, "metadata": metadata}
 
 
-def lost(offered: object, came_back: object, path: str) -> Iterator[str]:
-    """Fields of what was offered that did not come back, as dotted paths."""
-    if isinstance(offered, Mapping):
-        there: Mapping[str, Any] = came_back if isinstance(came_back, Mapping) else {}
-        for key, value in offered.items():
-            if key not in there:
+def lost(submitted: object, returned: object, path: str) -> Iterator[str]:
+    """Yield the dotted paths of the non-empty submitted fields that the response lacks."""
+    if isinstance(submitted, Mapping):
+        fields: Mapping[str, Any] = returned if isinstance(returned, Mapping) else {}
+        for key, value in submitted.items():
+            if key not in fields:
                 if value not in (None, [], {}, ""):
                     yield f"{path}.{key}"
             else:
-                yield from lost(value, there[key], f"{path}.{key}")
-    elif isinstance(offered, list) and isinstance(came_back, list):
-        for place, (one, other) in enumerate(zip(offered, came_back, strict=False)):
-            yield from lost(one, other, f"{path}[{place}]")
+                yield from lost(value, fields[key], f"{path}.{key}")
+    elif isinstance(submitted, list) and isinstance(returned, list):
+        for index, (item, returned_item) in enumerate(zip(submitted, returned, strict=False)):
+            yield from lost(item, returned_item, f"{path}[{index}]")

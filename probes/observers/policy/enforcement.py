@@ -1,7 +1,7 @@
-"""What network policy does: new connections between pods that wear the roles' labels, strangers, nodes and others.
+"""Probe network policy enforcement between test pods, workload pods, nodes, DNS and external hosts.
 
-Everybody tries every port at everybody else at once. A flow that must be stopped has controls: where the same two pods
-have something that must pass, that is one; else a pod that no policy stops is tried beside each end that one does.
+Every flow that must be denied has positive controls: an allowed flow between the same pods or, failing that, flows with
+an unrestricted pod near each end.
 """
 
 from __future__ import annotations
@@ -24,37 +24,42 @@ from probes.runtime.probe_pods import ProbeSet
 
 
 def observe_enforcement(mesh: Mesh, probe_set: ProbeSet) -> Enforcement:
-    """Place pods of all roles, try, and remove them. Raises ProbeError when not one could be placed."""
+    """Create the test pods, run all probes and delete the pods. Raises ProbeError if no pod starts."""
     if mesh.fleet.plan.policy is None or Capability.POLICY not in mesh.fleet.capabilities:
-        return Enforcement((), (), gaps=(Gap("", "flows under policy", "the environment file has no section policy"),))
-    with cast(mesh, probe_set) as actors:
-        scene = Scene.of(mesh, probe_set, actors)
-        with ThreadPoolExecutor(max_workers=5, thread_name_prefix="policy") as beside:
-            sweeping = beside.submit(sweep, mesh, scene, SweepWidth(mesh.sweep_width))
-            changing = beside.submit(try_changes, mesh, probe_set, scene, actors)
-            going_around = beside.submit(try_node_ports, mesh, scene)
-            posing = beside.submit(try_disguises, mesh, scene)
-            reading = beside.submit(read_policies, mesh)
-            tried = try_flows(mesh, scene.sides, scene.flows())
-            swept, changes, around = sweeping.result(), changing.result(), going_around.result()
-            posed = posing.result()
-        witnesses = probe_witnesses(mesh, probe_set, scene, reading.result())
-    gaps = [*actors.gaps, *scene.gaps, *tried.gaps, *swept.gaps, *changes.gaps, *around.gaps, *posed.gaps]
-    hearing = {actor.pod.region for actor in actors.actors if any(protocol == "SCTP" for protocol, _ in actor.doors)}
+        return Enforcement((), (), gaps=(Gap("", "flows under policy", "the environment file has no policy section"),))
+    with cast(mesh, probe_set) as pod_set:
+        matrix = Scene.of(mesh, probe_set, pod_set)
+        with ThreadPoolExecutor(max_workers=5, thread_name_prefix="policy") as pool:
+            sweep_job = pool.submit(sweep, mesh, matrix, SweepWidth(mesh.sweep_width))
+            change_job = pool.submit(try_changes, mesh, probe_set, matrix, pod_set)
+            bypass_job = pool.submit(try_node_ports, mesh, matrix)
+            spoof_job = pool.submit(try_disguises, mesh, matrix)
+            policy_job = pool.submit(read_policies, mesh)
+            direct = try_flows(mesh, matrix.sides, matrix.flows())
+            scans, changes, bypass = sweep_job.result(), change_job.result(), bypass_job.result()
+            spoofed = spoof_job.result()
+        witnesses = probe_witnesses(mesh, probe_set, matrix, policy_job.result())
+    gaps = [*pod_set.gaps, *matrix.gaps, *direct.gaps, *scans.gaps, *changes.gaps, *bypass.gaps, *spoofed.gaps]
+    sctp_regions = {
+        test_pod.pod.region for test_pod in pod_set.actors if any(protocol == "SCTP" for protocol, _ in test_pod.doors)
+    }
     gaps += (
-        Gap(region, "flows over SCTP", "no kernel here lets a pod listen for it", ("sctp",))
+        Gap(region, "flows over SCTP", "no test pod could open an SCTP listener", ("sctp",))
         for region in mesh.regions
-        if region not in hearing
+        if region not in sctp_regions
     )
     # A network set may still list the pods that were deleted, so their addresses are recorded too.
-    reused = {side.participant.address for side in changes.sides}
-    deleted = [side_of(actor) for actor in actors.leaving if actor.pod.address not in reused]
-    participants = (*scene.participants(tried.unwell), *(side.participant for side in (*changes.sides, *deleted)))
+    reused = {endpoint.participant.address for endpoint in changes.sides}
+    deleted = [side_of(test_pod) for test_pod in pod_set.leaving if test_pod.pod.address not in reused]
+    participants = (
+        *matrix.participants(direct.unwell),
+        *(endpoint.participant for endpoint in (*changes.sides, *deleted)),
+    )
     return Enforcement(
         participants,
-        (*tried.trials, *changes.trials, *around.trials, *posed.trials),
-        swept.sweeps,
+        (*direct.trials, *changes.trials, *bypass.trials, *spoofed.trials),
+        scans.sweeps,
         tuple(gaps),
-        scene.ipv6,
+        matrix.ipv6,
         witnesses,
     )

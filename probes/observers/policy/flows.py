@@ -1,8 +1,7 @@
-"""Tries flows: many new connections and datagrams from many places at once, each with its controls, and asks who came.
+"""Probe many flows concurrently, with positive controls, and check which ones the listeners received.
 
-One plan per source does it all: the controls, the flows, the controls again. Then the listeners tell whom they heard. A
-flow that must pass and did not, or whose controls did not pass, is tried a second time with twice the patience: a busy
-machine is no policy. A forbidden flow that got through is not: once is enough.
+Each source runs three phases: controls, flows, controls. A failed allowed flow or control is retried once with twice
+the timeout, so that load is not mistaken for a denial. An undeclared flow that passed is never retried.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod
 
 TIMEOUT_S = 1.3
-"""Long enough for one more SYN by the kernel (after 1 s). What is dropped is dropped without a word."""
+"""Covers one SYN retransmission, which the kernel sends after 1 s."""
 
 HASTY_S = 0.5
 TRIES = 2
@@ -39,21 +38,21 @@ PROTOCOLS = {
     "icmp": "ICMP",
     "sctp": "SCTP",
 }
-"""What the agent's ways to knock are over."""
+"""The IP protocol of each of the agent's probe kinds."""
 
 PASSED = (ProbeOutcome.OPEN, ProbeOutcome.REFUSED)
-"""There is no need to ask again: policy that stops a flow drops it, and a refusal is the target's word."""
+"""Outcomes that need no retry. Policy drops packets, so a refusal comes from the target."""
 
 
 @dataclass(frozen=True)
 class Side:
-    """Where flows begin or end.
+    """A source or target of probes.
 
     Attributes:
-        pod: where the agent runs; None for those that flows only lead to.
-        doors: what its listeners that tell who knocked are addressed by; "" where there are none.
-        identity: what its listeners call themselves; of a DNS server, the name to ask it for.
-        node_ports: its TCP ports, each with the port of every node of its region that leads there.
+        pod: the pod that runs the agent; None if the endpoint is only a target.
+        listener_name: the agent's name for its test listeners; "" if it has none.
+        identity: the expected response of its listeners or, for a DNS server, the name to query.
+        node_ports: (TCP port, NodePort) pairs.
     """
 
     participant: Participant
@@ -65,14 +64,14 @@ class Side:
 
 @dataclass(frozen=True)
 class Flow:
-    """A flow to try.
+    """A flow to probe.
 
     Attributes:
-        source: place in the row of sides; `target` likewise.
-        kind: the agent's way to knock.
-        must_pass: policy is to let it through, so that it is tried again when it does not pass.
-        controls: flows that must pass before and after for a silence to say something.
-        through: address and port to knock at instead, which lead to the target's.
+        source: index into the list of endpoints; `target` likewise.
+        kind: the agent's probe kind, a key of `PROTOCOLS`.
+        must_pass: policy must allow the flow, so a failure is retried.
+        controls: flows that must pass before and after for a timeout to prove a denial.
+        via: (node address, NodePort) to connect to instead of the target.
     """
 
     source: int
@@ -87,12 +86,12 @@ class Flow:
 
 @dataclass(frozen=True)
 class Tried:
-    """What came of all flows.
+    """The results of probing a list of flows.
 
     Attributes:
-        trials: one for each flow, in their order.
-        unwell: sides whose own listeners did not answer them, before or after, or where nothing could be run.
-        deaf: sides that could not tell what their listeners had heard, and why.
+        trials: one per flow, in order.
+        unhealthy: indexes of the endpoints whose agent or loopback self-check failed.
+        listener_errors: the error for each endpoint whose listeners could not be queried.
     """
 
     trials: tuple[FlowTrial, ...]
@@ -101,66 +100,67 @@ class Tried:
     deaf: Mapping[int, str] = field(default_factory=dict)
 
 
-def try_flows(mesh: Mesh, sides: Sequence[Side], flows: Sequence[Flow]) -> Tried:
-    """Try them all at once, and some of them once more."""
-    first = _try_once(mesh, sides, flows, timeout=TIMEOUT_S, tries=TRIES)
-    seen = tried_flows(tuple(side.participant for side in sides), first.trials)
-    again = [
-        place
-        for place, (flow, tried) in enumerate(zip(flows, seen, strict=True))
-        if (flow.must_pass or tried.fate is not Fate.PASSED) and _in_doubt(flow, tried.trial, first.deaf)
+def try_flows(mesh: Mesh, endpoints: Sequence[Side], flows: Sequence[Flow]) -> Tried:
+    """Probe all flows concurrently, and retry those whose failure could be due to load."""
+    first = _try_once(mesh, endpoints, flows, timeout=TIMEOUT_S, tries=TRIES)
+    results = tried_flows(tuple(endpoint.participant for endpoint in endpoints), first.trials)
+    retries = [
+        index
+        for index, (flow, observed) in enumerate(zip(flows, results, strict=True))
+        if (flow.must_pass or observed.fate is not Fate.PASSED) and _in_doubt(flow, observed.trial, first.deaf)
     ]
-    if not again:
+    if not retries:
         return first
-    second = _try_once(mesh, sides, [flows[place] for place in again], timeout=2 * TIMEOUT_S, tries=2 * TRIES)
+    second = _try_once(mesh, endpoints, [flows[index] for index in retries], timeout=2 * TIMEOUT_S, tries=2 * TRIES)
     trials = list(first.trials)
-    for place, trial in zip(again, second.trials, strict=True):
+    for index, trial in zip(retries, second.trials, strict=True):
         if trial.outcome is not ProbeOutcome.INCONCLUSIVE:
-            trials[place] = replace(trial, detail=f"{trial.detail} (tried twice)".lstrip())
-    return Tried(tuple(trials), (first.unwell - {flows[place].source for place in again}) | second.unwell, second.gaps)
-
-
-def _in_doubt(flow: Flow, trial: FlowTrial, deaf: Container[int]) -> bool:
-    """Whether a busy machine could explain what came of a flow."""
-    return (
-        trial.control is False
-        or (flow.must_pass and trial.outcome not in PASSED)
-        or (flow.target in deaf and trial.received is None)
+            trials[index] = replace(trial, detail=f"{trial.detail} (retried)".lstrip())
+    return Tried(
+        tuple(trials), (first.unwell - {flows[index].source for index in retries}) | second.unwell, second.gaps
     )
 
 
-def knock(mesh: Mesh, sides: Sequence[Side], flows: Sequence[Flow], *, timeout: float = HASTY_S) -> Tried:
-    """Try them once and in haste: to see whether it is time to try in earnest."""
-    return _try_once(mesh, sides, [replace(flow, controls=()) for flow in flows], timeout=timeout, tries=1)
+def _in_doubt(flow: Flow, trial: FlowTrial, listener_errors: Container[int]) -> bool:
+    return (
+        trial.control is False
+        or (flow.must_pass and trial.outcome not in PASSED)
+        or (flow.target in listener_errors and trial.received is None)
+    )
 
 
-def _try_once(mesh: Mesh, sides: Sequence[Side], flows: Sequence[Flow], *, timeout: float, tries: int) -> Tried:
+def knock(mesh: Mesh, endpoints: Sequence[Side], flows: Sequence[Flow], *, timeout: float = HASTY_S) -> Tried:
+    """Probe each flow once without controls, for polling. `timeout` is in seconds."""
+    return _try_once(mesh, endpoints, [replace(flow, controls=()) for flow in flows], timeout=timeout, tries=1)
+
+
+def _try_once(mesh: Mesh, endpoints: Sequence[Side], flows: Sequence[Flow], *, timeout: float, tries: int) -> Tried:
     token = secrets.token_hex(4)
     plans: dict[int, _Plan] = {}
 
-    def plan_of(number: int) -> _Plan:
-        return plans.setdefault(number, _Plan(f"{token}{number:04x}"))
+    def plan_of(index: int) -> _Plan:
+        return plans.setdefault(index, _Plan(f"{token}{index:04x}"))
 
     for flow in flows:
         plan_of(flow.source).flows.append(flow)
         for control in flow.controls:
             plan_of(control.source).controls.setdefault(control)
 
-    def run(cluster: Cluster, number: int) -> AgentRun:
-        pod = sides[number].pod
-        assert pod is not None, "flows begin where the agent can run"
-        operations = plans[number].operations(sides, timeout, tries)
+    def run(cluster: Cluster, index: int) -> AgentRun:
+        pod = endpoints[index].pod
+        assert pod is not None, "a source must have an agent pod"
+        operations = plans[index].operations(endpoints, timeout, tries)
         return run_agent(cluster, pod.namespace, pod.name, operations, within=WITHIN, control=pod.control)
 
-    runs = dict(mesh.each(plans, lambda number: sides[number].participant.region, run))
-    before, answers, after = (
-        {flow: answer for number, plan in plans.items() for flow, answer in plan.read(place, runs[number])}
-        for place in range(3)
+    runs = dict(mesh.each(plans, lambda index: endpoints[index].participant.region, run))
+    before, results, after = (
+        {flow: result for index, plan in plans.items() for flow, result in plan.read(phase, runs[index])}
+        for phase in range(3)
     )
-    told = _hear(mesh, sides, {flow.target for flow in flows if not flow.through})
-    received = {number: seen for number, seen in told.items() if not isinstance(seen, ProbeError)}
-    deaf = {number: str(seen) for number, seen in told.items() if isinstance(seen, ProbeError)}
-    passed = [{flow for flow, told in each.items() if _proves(flow, told.outcome)} for each in (before, after)]
+    logs = _hear(mesh, endpoints, {flow.target for flow in flows if not flow.through})
+    received = {index: arrivals for index, arrivals in logs.items() if not isinstance(arrivals, ProbeError)}
+    listener_errors = {index: str(arrivals) for index, arrivals in logs.items() if isinstance(arrivals, ProbeError)}
+    passed = [{flow for flow, result in each.items() if _proves(flow, result.outcome)} for each in (before, after)]
     return Tried(
         trials=tuple(
             FlowTrial(
@@ -168,40 +168,45 @@ def _try_once(mesh: Mesh, sides: Sequence[Side], flows: Sequence[Flow], *, timeo
                 flow.target,
                 PROTOCOLS[flow.kind],
                 flow.port,
-                answers[flow].outcome,
+                results[flow].outcome,
                 flow.mode,
-                received=_was_heard(sides, flow, answers[flow], received.get(flow.target)),
+                received=_was_heard(endpoints, flow, results[flow], received.get(flow.target)),
                 control=all(set(flow.controls) <= each for each in passed) if flow.controls else None,
-                detail=": ".join(filter(None, (_way_in(flow), answers[flow].detail, deaf.get(flow.target, "")))),
+                detail=": ".join(
+                    filter(None, (_way_in(flow), results[flow].detail, listener_errors.get(flow.target, "")))
+                ),
             )
             for flow in flows
         ),
         unwell=frozenset(
-            number for number, told in runs.items() if isinstance(told, ProbeError) or told.control_failure
+            index for index, output in runs.items() if isinstance(output, ProbeError) or output.control_failure
         ),
         gaps=tuple(
             Gap(
-                sides[number].participant.region, f"flows from {sides[number].participant.name}", str(told), ("trials",)
+                endpoints[index].participant.region,
+                f"flows from {endpoints[index].participant.name}",
+                str(output),
+                ("trials",),
             )
-            for number, told in runs.items()
-            if isinstance(told, ProbeError)
+            for index, output in runs.items()
+            if isinstance(output, ProbeError)
         ),
-        deaf=deaf,
+        deaf=listener_errors,
     )
 
 
 def _proves(control: Flow, outcome: ProbeOutcome) -> bool:
-    """Whether a control has passed. Where none of ours listens, a refusal is the target's own word as well."""
+    """Return whether a control passed. For a plain TCP connect, a reset also proves that the target was reached."""
     return outcome is ProbeOutcome.OPEN or (control.kind == "connect" and outcome is ProbeOutcome.REFUSED)
 
 
 _Heard: TypeAlias = Mapping[str, Mapping[str, int]]
-"""By protocol, what a listener saw come and how often."""
+"""Per protocol, the number of arrivals by datagram mark or by "PORT SOURCE"."""
 
 
 @dataclass(frozen=True)
 class _Answer:
-    """What came of a flow once. `mark` is what its datagrams are known by."""
+    """The result of one probe. `mark` identifies its datagrams."""
 
     outcome: ProbeOutcome
     detail: str = ""
@@ -210,92 +215,91 @@ class _Answer:
 
 @dataclass
 class _Plan:
-    """What one side tries: flows, and the controls of anybody's flows that begin here, each once."""
+    """The flows and distinct controls that one endpoint sends."""
 
     mark: str
     flows: list[Flow] = field(default_factory=list)
     controls: dict[Flow, None] = field(default_factory=dict)
 
-    def row(self, place: int) -> list[tuple[str, list[Flow]]]:
-        """Controls, flows, or controls again, by their kind."""
+    def row(self, phase: int) -> list[tuple[str, list[Flow]]]:
+        """Return the flows of a phase, grouped by probe kind. Phases 0 and 2 are the controls."""
         kinds: dict[str, list[Flow]] = {}
-        for flow in self.flows if place == 1 else self.controls:
+        for flow in self.flows if phase == 1 else self.controls:
             kinds.setdefault(flow.kind, []).append(flow)
         return list(kinds.items())
 
-    def operations(self, sides: Sequence[Side], timeout: float, tries: int) -> list[Operation]:
-        """The three rows as the agent is asked for them."""
+    def operations(self, endpoints: Sequence[Side], timeout: float, tries: int) -> list[Operation]:
+        """Return one agent operation per phase."""
         return [
             {
                 "op": "probe",
                 "batches": [
                     {
                         "kind": kind,
-                        "targets": [_target(sides, flow) for flow in flows],
+                        "targets": [_target(endpoints, flow) for flow in flows],
                         "timeout": timeout,
                         "tries": tries,
                         "window": WINDOW,
-                        "mark": f"{self.mark}{place:04x}",
+                        "mark": f"{self.mark}{phase:04x}",
                     }
-                    for kind, flows in self.row(place)
+                    for kind, flows in self.row(phase)
                 ],
             }
-            for place in range(3)
+            for phase in range(3)
         ]
 
-    def read(self, place: int, run: AgentRun | ProbeError) -> Iterable[tuple[Flow, _Answer]]:
-        """What came of a row."""
-        told = {"error": str(run)} if isinstance(run, ProbeError) else run.operations[place]
-        if "error" in told:
-            for _kind, flows in self.row(place):
-                yield from ((flow, _Answer(ProbeOutcome.INCONCLUSIVE, told["error"])) for flow in flows)
+    def read(self, phase: int, run: AgentRun | ProbeError) -> Iterable[tuple[Flow, _Answer]]:
+        """Yield the result of each flow of a phase."""
+        response = {"error": str(run)} if isinstance(run, ProbeError) else run.operations[phase]
+        if "error" in response:
+            for _kind, flows in self.row(phase):
+                yield from ((flow, _Answer(ProbeOutcome.INCONCLUSIVE, response["error"])) for flow in flows)
             return
-        for (_kind, flows), batch in zip(self.row(place), told["batches"], strict=True):
+        for (_kind, flows), batch in zip(self.row(phase), response["batches"], strict=True):
             columns = (column(batch, name) for name in ("outcome", "detail"))
-            for number, (flow, outcome, detail) in enumerate(zip(flows, *columns, strict=True)):
-                mark = f"{self.mark}{place:04x} {number}"
+            for index, (flow, outcome, detail) in enumerate(zip(flows, *columns, strict=True)):
+                mark = f"{self.mark}{phase:04x} {index}"
                 yield flow, _Answer(ProbeOutcome(outcome), detail or "", mark)
 
 
 def _way_in(flow: Flow) -> str:
-    """What was knocked at in place of the target, in words."""
     return "port {1} of {0}".format(*flow.through) if flow.through else ""
 
 
-def _target(sides: Sequence[Side], flow: Flow) -> list[Any]:
-    target = sides[flow.target]
+def _target(endpoints: Sequence[Side], flow: Flow) -> list[Any]:
+    target = endpoints[flow.target]
     address, port = flow.through or (str(target.participant.address), flow.port)
     return [address, port, target.identity]
 
 
-def _hear(mesh: Mesh, sides: Sequence[Side], targets: Iterable[int]) -> dict[int, _Heard | ProbeError]:
-    """What the listeners of these sides have heard since they were last asked, or why it is not known."""
+def _hear(mesh: Mesh, endpoints: Sequence[Side], targets: Iterable[int]) -> dict[int, _Heard | ProbeError]:
+    """Return each target's arrivals since the last query, or the error."""
 
-    def ask(cluster: Cluster, number: int) -> _Heard:
-        pod = sides[number].pod
+    def query(cluster: Cluster, index: int) -> _Heard:
+        pod = endpoints[index].pod
         assert pod is not None
-        operation: Operation = {"op": "take_counters", "name": sides[number].doors}
-        answer = run_agent(cluster, pod.namespace, pod.name, [operation], within=WITHIN).operations[0]
-        if "error" in answer:
-            raise ProbeError(answer["error"])
-        seen: _Heard = answer["seen"]
-        return seen
+        operation: Operation = {"op": "take_counters", "name": endpoints[index].doors}
+        result = run_agent(cluster, pod.namespace, pod.name, [operation], within=WITHIN).operations[0]
+        if "error" in result:
+            raise ProbeError(result["error"])
+        arrivals: _Heard = result["seen"]
+        return arrivals
 
-    asked = [number for number in targets if sides[number].doors and sides[number].pod]
-    return dict(mesh.each(asked, lambda number: sides[number].participant.region, ask))
+    listening = [index for index in targets if endpoints[index].doors and endpoints[index].pod]
+    return dict(mesh.each(listening, lambda index: endpoints[index].participant.region, query))
 
 
-def _was_heard(sides: Sequence[Side], flow: Flow, answer: _Answer, seen: _Heard | None) -> bool | None:
-    """Whether the listener that the flow was for saw it come; None where there is none, or it cannot be asked."""
+def _was_heard(endpoints: Sequence[Side], flow: Flow, answer: _Answer, arrivals: _Heard | None) -> bool | None:
+    """Return whether the target's listener recorded the flow; None if it has none or the query failed."""
     protocol = PROTOCOLS[flow.kind]
-    if (protocol, flow.port) not in sides[flow.target].participant.listening:
+    if (protocol, flow.port) not in endpoints[flow.target].participant.listening:
         return None
     if answer.outcome is ProbeOutcome.OPEN:
         return True
     if flow.through:
-        return False  # it would come under a node's address, as others do; that the listener lives, controls show
-    if seen is None:
+        return False  # SNAT hides the source; the controls show that the listener is up
+    if arrivals is None:
         return None
     if protocol == "UDP":
-        return answer.mark in seen["udp"]
-    return f"{flow.port} {sides[flow.source].participant.address}" in seen[protocol.lower()]
+        return answer.mark in arrivals["udp"]
+    return f"{flow.port} {endpoints[flow.source].participant.address}" in arrivals[protocol.lower()]

@@ -1,4 +1,4 @@
-"""Who tries which flows under policy: the sides, the flows between them, and controls of those that must not pass."""
+"""Build the policy test matrix: the endpoints, the flows between them and the positive controls of each denial."""
 
 from __future__ import annotations
 
@@ -18,21 +18,20 @@ from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
 
 MEMBERS = 2
-"""Real pods of a role in each region that are knocked at."""
+"""Workload pods probed per role and region."""
 
 API_PORT = 443
 
 
 @dataclass(frozen=True)
 class Scene:
-    """All sides, by their place.
+    """The endpoints of the policy test. Flows refer to them by index.
 
     Attributes:
-        policy: what must pass.
-        services_routed: addresses of services lead to other clusters, too.
-        sides: pods of ours, nodes, real pods, DNS servers, the outside, API servers.
-        gaps: who could not be found.
-        ipv6: regions where pods have IPv6 addresses; None where one could not be asked.
+        services_routed: cluster IPs are reachable from other clusters.
+        endpoints: test pods, nodes, workload pods, API servers, DNS servers and the egress host.
+        gaps: endpoints that could not be discovered.
+        ipv6: regions whose pods have IPv6 addresses; None if a cluster could not be read.
     """
 
     policy: PolicyPlan
@@ -40,93 +39,89 @@ class Scene:
     sides: tuple[Side, ...]
     gaps: tuple[Gap, ...] = ()
     ipv6: tuple[str, ...] | None = None
-    _places: dict[tuple[str, Party, str], list[int]] = field(default_factory=dict, compare=False)
+    _indexes: dict[tuple[str, Party, str], list[int]] = field(default_factory=dict, compare=False)
 
     def __post_init__(self) -> None:
-        for place, side in enumerate(self.sides):
-            one = side.participant
-            self._places.setdefault((one.region, one.party, one.role), []).append(place)
+        for index, endpoint in enumerate(self.sides):
+            participant = endpoint.participant
+            self._indexes.setdefault((participant.region, participant.party, participant.role), []).append(index)
 
     @classmethod
-    def of(cls, mesh: Mesh, probe_set: ProbeSet, actors: Cast) -> Scene:
-        """Those who entered, and whoever else is there."""
+    def of(cls, mesh: Mesh, probe_set: ProbeSet, pod_set: Cast) -> Scene:
+        """Build the matrix from the test pods and the endpoints discovered in the clusters."""
         plan = mesh.fleet.plan
         assert plan.policy is not None
-        sides = [side_of(actor) for actor in actors.actors]
-        nodes = {(actor.pod.region, actor.pod.node) for actor in actors.actors}
-        sides += [
-            Side(
-                Participant(pod.region, Party.NODE, pod.node, pod.address, node=pod.node),
-                pod,
-                identity=pod.identity,
-            )
+        endpoints = [side_of(test_pod) for test_pod in pod_set.actors]
+        nodes = {(test_pod.pod.region, test_pod.pod.node) for test_pod in pod_set.actors}
+        endpoints += [
+            Side(Participant(pod.region, Party.NODE, pod.node, pod.address, node=pod.node), pod, identity=pod.identity)
             for pod in probe_set.on_hosts()
             if (pod.region, pod.node) in nodes and pod.address is not None
         ]
         gaps: list[Gap] = []
         ipv6: list[str] = []
-        for region, found in mesh.each_region(lambda cluster: _found_in(cluster, plan.policy)):
-            if isinstance(found, ProbeError):
-                gaps.append(Gap(region, "pods of the database, API server", str(found), ("trials",)))
+        for region, result in mesh.each_region(lambda cluster: _found_in(cluster, plan.policy)):
+            if isinstance(result, ProbeError):
+                gaps.append(Gap(region, "workload pods and API server", str(result), ("trials",)))
             else:
-                members, has_ipv6 = found
-                sides += members
+                members, has_ipv6 = result
+                endpoints += members
                 ipv6 += [region] if has_ipv6 else []
-        sides += [
+        endpoints += [
             Side(Participant(region.name, Party.DNS, "cluster DNS", region.dns_address), identity=IDENTIFYING_NAME)
             for region in plan.regions
         ]
         if plan.egress is not None:
-            sides.append(Side(Participant("", Party.OUTSIDE, f"port {plan.egress.port}", plan.egress.address)))
-        return cls(plan.policy, plan.services_routed, tuple(sides), tuple(gaps), None if gaps else tuple(ipv6))
+            endpoints.append(Side(Participant("", Party.OUTSIDE, f"port {plan.egress.port}", plan.egress.address)))
+        return cls(plan.policy, plan.services_routed, tuple(endpoints), tuple(gaps), None if gaps else tuple(ipv6))
 
-    def participants(self, unwell: Iterable[int] = ()) -> tuple[Participant, ...]:
-        """All sides as facts."""
-        ill = set(unwell)
-        return tuple(replace(side.participant, healthy=place not in ill) for place, side in enumerate(self.sides))
+    def participants(self, unhealthy: Iterable[int] = ()) -> tuple[Participant, ...]:
+        """Return the endpoints as facts, with the given indexes marked unhealthy."""
+        failed = set(unhealthy)
+        return tuple(
+            replace(endpoint.participant, healthy=index not in failed) for index, endpoint in enumerate(self.sides)
+        )
 
-    def places(self, party: Party, role: str = "", region: str | None = None) -> list[int]:
-        """Those of that kind, in that region or in all."""
+    def places(self, kind: Party, role: str = "", region: str | None = None) -> list[int]:
+        """Return the indexes of the endpoints of a kind and role, optionally in one region."""
         return [
-            place
-            for (where, who, what), found in self._places.items()
-            if (who, what) == (party, role) and region in (None, where)
-            for place in found
+            index
+            for (group_region, group_kind, group_role), indexes in self._indexes.items()
+            if (group_kind, group_role) == (kind, role) and region in (None, group_region)
+            for index in indexes
         ]
 
     def flows(self) -> list[Flow]:
-        """All that is tried, each once."""
+        """Return all flows to probe, without duplicates."""
         database = self.places(Party.ROLE, DATABASE)
-        strangers = self.places(Party.STRANGER)
+        no_role = self.places(Party.STRANGER)
         clients = self.places(Party.ROLE, CLIENT)
         first = first_of_each_region(self.sides, clients)
         others = [
-            place
+            index
             for role in self.policy.roles
             if role.name not in (DATABASE, CLIENT)
-            for place in self.places(Party.ROLE, role.name)
+            for index in self.places(Party.ROLE, role.name)
         ]
-        tried: list[Flow] = []
+        flows: list[Flow] = []
         for target in database:
-            for source in [*database, *strangers, *first, *others]:
-                tried += self.doors(source, target)
+            for source in [*database, *no_role, *first, *others]:
+                flows += self.doors(source, target)
             for source in set(clients) - set(first):
-                tried += (flow for flow in self.doors(source, target) if flow.must_pass)
+                flows += (flow for flow in self.doors(source, target) if flow.must_pass)
         for source in database:
-            for target in [*strangers, *first]:
-                tried += self.doors(source, target)
-            tried += self._beyond(source)
-        tried += self._to_others(database, others)
-        tried += self._baseline(strangers)
-        tried += self._to_members(database, strangers, first, others)
-        tried += self._from_nodes(database)
-        tried += self._in_fragments(database, strangers)
-        return list(dict.fromkeys(tried))
-
-    # --- flows ------------------------------------------------------------------------------------------------------
+            for target in [*no_role, *first]:
+                flows += self.doors(source, target)
+            flows += self._beyond(source)
+        flows += self._to_others(database, others)
+        flows += self._baseline(no_role)
+        flows += self._to_members(database, no_role, first, others)
+        flows += self._from_nodes(database)
+        flows += self._in_fragments(database, no_role)
+        return list(dict.fromkeys(flows))
 
     def doors(self, source: int, target: int) -> Iterator[Flow]:
-        """Every door of the target, and an echo."""
+        """Yield a flow to each listener of the target, and an ICMP echo."""
         if source == target:
             return
         open_ports = self.must_pass(source, target)
@@ -144,10 +139,10 @@ class Scene:
         yield Flow(source, target, "icmp", 0, controls=controls)
 
     def _to_others(self, database: Sequence[int], others: Sequence[int]) -> Iterator[Flow]:
-        """From a database pod of each region to pods of further roles, where it may not.
+        """Yield the undeclared flows from one database pod per region to test pods of other roles.
 
-        Where it may is tried at real ones only: a policy that names their namespace does not mean ours, which is why
-        such a flow is no control here either.
+        Declared flows are probed only against workload pods, since a rule that names their namespace does not match
+        test pods. For the same reason they cannot be controls here.
         """
         for source in first_of_each_region(self.sides, database):
             for target in others:
@@ -158,14 +153,14 @@ class Scene:
                         yield Flow(source, target, "tcp", port, controls=controls)
 
     def _beyond(self, source: int) -> Iterator[Flow]:
-        """From a pod of the database to what is no pod of ours."""
+        """Yield the flows from a database pod to DNS, the egress host and the API server."""
         region = self.sides[source].participant.region
         for target in self.places(Party.DNS):
-            own = self.sides[target].participant.region == region
-            if own or self.services_routed:
+            local = self.sides[target].participant.region == region
+            if local or self.services_routed:
                 for kind in ("dns-udp", "dns-tcp"):
-                    controls = () if own else self._controls_beyond(source, target, kind, DNS_PORT)
-                    yield Flow(source, target, kind, DNS_PORT, must_pass=own, controls=controls)
+                    controls = () if local else self._controls_beyond(source, target, kind, DNS_PORT)
+                    yield Flow(source, target, kind, DNS_PORT, must_pass=local, controls=controls)
         for target in self.places(Party.OUTSIDE):
             port = int(self.sides[target].participant.name.split()[1])
             yield Flow(source, target, "line", port, controls=self._controls_beyond(source, target, "line", port))
@@ -173,22 +168,22 @@ class Scene:
             controls = self._controls_beyond(source, target, "connect", API_PORT)
             yield Flow(source, target, "connect", API_PORT, controls=controls)
 
-    def _baseline(self, strangers: Sequence[int]) -> Iterator[Flow]:
-        """Between strangers all must pass: nobody's policy speaks of them."""
+    def _baseline(self, no_role: Sequence[int]) -> Iterator[Flow]:
+        """Yield the flows between pods without a role, which must all pass."""
         ports = {*self._database_ports(), ARBITRARY}
-        for source in strangers:
-            for target in strangers:
+        for source in no_role:
+            for target in no_role:
                 for protocol, port in self.sides[target].participant.listening if source != target else ():
                     if port in ports and protocol != "SCTP":
                         yield Flow(source, target, protocol.lower(), port, must_pass=True)
 
     def _to_members(
-        self, database: Sequence[int], strangers: Sequence[int], clients: Sequence[int], others: Sequence[int]
+        self, database: Sequence[int], no_role: Sequence[int], clients: Sequence[int], others: Sequence[int]
     ) -> Iterator[Flow]:
-        """To real pods: only knocks, at ports that somebody may use."""
-        near = first_of_each_region(self.sides, database)
+        """Yield TCP connects to workload pods, only on ports that the intent declares for their role."""
+        database_sources = first_of_each_region(self.sides, database)
         for role in self.policy.roles:
-            sources = [*near, *strangers, *clients, *others] if role.name == DATABASE else database
+            sources = [*database_sources, *no_role, *clients, *others] if role.name == DATABASE else database
             ports = sorted({port for flow in self.policy.allow if flow.target == role.name for port in flow.ports})
             for target in self.places(Party.MEMBER, role.name):
                 for source in sources:
@@ -199,60 +194,58 @@ class Scene:
                         yield Flow(source, target, "connect", port, must_pass=must_pass, controls=controls)
 
     def _from_nodes(self, database: Sequence[int]) -> Iterator[Flow]:
-        """From a node of each region to pods on other nodes: a pod's own node always reaches it, for its kubelet."""
+        """Yield the flows from one node per region to pods on other nodes. A pod's own node is always allowed."""
         for source in first_of_each_region(self.sides, self.places(Party.NODE)):
             for target in database:
                 if self.sides[source].participant.node != self.sides[target].participant.node:
                     for port in (*self._database_ports(), ARBITRARY):
                         yield Flow(source, target, "tcp", port, Way.NODE, controls=self.controls(source, target))
 
-    def _in_fragments(self, database: Sequence[int], strangers: Sequence[int]) -> Iterator[Flow]:
-        """Datagrams of which only the first fragment says the port, from and to strangers."""
+    def _in_fragments(self, database: Sequence[int], no_role: Sequence[int]) -> Iterator[Flow]:
+        """Yield fragmented UDP flows, in which only the first fragment has the port."""
         ports = {*self._database_ports(), ARBITRARY}
-        pairs = [pair for one in database for other in strangers for pair in ((one, other), (other, one))]
+        pairs = [pair for pod in database for other in no_role for pair in ((pod, other), (other, pod))]
         for source, target in pairs:
             controls = self.controls(source, target)
             for protocol, port in self.sides[target].participant.listening:
                 if protocol == "UDP" and port in ports:
                     yield Flow(source, target, "udp-fragments", port, Way.FRAGMENTED, controls=controls)
 
-    # --- controls ---------------------------------------------------------------------------------------------------
+    def controls(self, source: int, target: int, probe: tuple[str, int] | None = None) -> tuple[Flow, ...]:
+        """Return the flows that must pass for a timeout between two endpoints to prove a denial.
 
-    def controls(self, source: int, target: int, knock: tuple[str, int] | None = None) -> tuple[Flow, ...]:
-        """Flows that must pass for a silence between the two to mean something.
-
-        Args:
-            source: whence.
-            target: whither.
-            knock: how the target is to be tried where it is no pod of ours.
+        `probe` is the (probe kind, port) for a target without test listeners.
         """
         direct = self._allowed(source, target)
         if direct is not None:
             return (direct,)
-        here = self.sides[source].participant
-        if here.role == DATABASE:
-            kind, port = knock or ("tcp", self._some_door(target))
+        sender = self.sides[source].participant
+        if sender.role == DATABASE:
+            kind, port = probe or ("tcp", self._some_door(target))
             return self._controls_beyond(source, target, kind, port)
-        beside = next(iter(self.clients_near(target)), None)
-        instead = (self._allowed(place, target) for place in self.clients_near(source))
-        allowed = next((flow for flow in instead if flow is not None), None)
+        neighbour = next(iter(self.clients_near(target)), None)
+        client_flows = (self._allowed(index, target) for index in self.clients_near(source))
+        allowed = next((flow for flow in client_flows if flow is not None), None)
         if allowed is None:
-            peers = (self._allowed(place, target) for place in self.places(Party.ROLE, DATABASE, here.region))
+            peers = (self._allowed(index, target) for index in self.places(Party.ROLE, DATABASE, sender.region))
             allowed = next((flow for flow in peers if flow is not None), None)
-        reached = None if beside is None or beside == source else Flow(source, beside, "tcp", self._some_door(beside))
+        reached = (
+            None
+            if neighbour is None or neighbour == source
+            else Flow(source, neighbour, "tcp", self._some_door(neighbour))
+        )
         return tuple(flow for flow in (reached, allowed) if flow is not None)
 
     def _controls_beyond(self, source: int, target: int, kind: str, port: int) -> tuple[Flow, ...]:
-        """The source gets out where it may, and somebody beside it reaches the target."""
+        """Return an allowed flow from the source, and a flow to the target from a client near the source."""
         region = self.sides[target].participant.region
         peers = [*self.places(Party.ROLE, DATABASE, region), *self.places(Party.ROLE, DATABASE)]
-        out = next((flow for flow in (self._allowed(source, peer) for peer in peers) if flow is not None), None)
-        beside = next((place for place in self.clients_near(source) if place != target), None)
-        reached = None if beside is None else Flow(beside, target, kind, port)
-        return tuple(flow for flow in (out, reached) if flow is not None)
+        outbound = next((flow for flow in (self._allowed(source, peer) for peer in peers) if flow is not None), None)
+        neighbour = next((index for index in self.clients_near(source) if index != target), None)
+        reached = None if neighbour is None else Flow(neighbour, target, kind, port)
+        return tuple(flow for flow in (outbound, reached) if flow is not None)
 
     def _allowed(self, source: int, target: int) -> Flow | None:
-        """Something that must pass between the two."""
         ports = sorted(self.must_pass(source, target))
         if source == target or not ports:
             return None
@@ -260,18 +253,18 @@ class Scene:
         return Flow(source, target, "tcp" if listening else "connect", ports[0], must_pass=True)
 
     def must_pass(self, source: int, target: int) -> frozenset[int]:
-        """The TCP ports that policy must open between the two."""
-        here, there = self.sides[source].participant, self.sides[target].participant
-        return self.policy.ports((here.role, here.region), (there.role, there.region))
+        """Return the TCP ports that the intent allows from source to target."""
+        sender, receiver = self.sides[source].participant, self.sides[target].participant
+        return self.policy.ports((sender.role, sender.region), (receiver.role, receiver.region))
 
-    def clients_near(self, place: int) -> list[int]:
-        """Clients of the same region, those on the same node first."""
-        own = self.sides[place].participant
-        clients = self.places(Party.ROLE, CLIENT, own.region)
-        return sorted(clients, key=lambda client: self.sides[client].participant.node != own.node)
+    def clients_near(self, index: int) -> list[int]:
+        """Return the client pods in the endpoint's region, those on its node first."""
+        origin = self.sides[index].participant
+        clients = self.places(Party.ROLE, CLIENT, origin.region)
+        return sorted(clients, key=lambda client: self.sides[client].participant.node != origin.node)
 
-    def _some_door(self, place: int | None) -> int:
-        listening = self.sides[place].participant.listening if place is not None else ()
+    def _some_door(self, index: int | None) -> int:
+        listening = self.sides[index].participant.listening if index is not None else ()
         return next((port for protocol, port in listening if protocol == "TCP"), 0)
 
     def _database_ports(self) -> tuple[int, ...]:
@@ -280,54 +273,60 @@ class Scene:
         )
 
 
-def side_of(actor: Actor) -> Side:
-    """An actor as a side of flows."""
-    pod = actor.pod
-    assert pod.address is not None, "it has entered"
+def side_of(test_pod: Actor) -> Side:
+    """Convert a running test pod to an endpoint."""
+    pod = test_pod.pod
+    assert pod.address is not None, "the pod must be running"
     return Side(
         Participant(
-            pod.region, actor.party, pod.name, pod.address, actor.role, pod.node, pod.namespace, listening=actor.doors
+            pod.region,
+            test_pod.party,
+            pod.name,
+            pod.address,
+            test_pod.role,
+            pod.node,
+            pod.namespace,
+            listening=test_pod.doors,
         ),
         pod,
-        actor.doors_name,
+        test_pod.doors_name,
         pod.identity,
-        actor.node_ports,
+        test_pod.node_ports,
     )
 
 
-def first_of_each_region(sides: Sequence[Side], places: Iterable[int]) -> list[int]:
-    """The first of these places in each region."""
+def first_of_each_region(endpoints: Sequence[Side], indexes: Iterable[int]) -> list[int]:
+    """Return the first of the indexes in each region."""
     first: dict[str, int] = {}
-    for place in places:
-        first.setdefault(sides[place].participant.region, place)
+    for index in indexes:
+        first.setdefault(endpoints[index].participant.region, index)
     return list(first.values())
 
 
 def _found_in(cluster: Cluster, policy: PolicyPlan | None) -> tuple[list[Side], bool]:
-    """Real pods of the roles that serve and the API server; whether any pod has IPv6. Raises ApiError."""
+    """Return the workload and API server endpoints, and whether any pod has an IPv6 address. Raises ApiError."""
     pods = cluster.items("/api/v1/pods")
     serving = {flow.target for flow in policy.allow} if policy else set()
     roles = [role for role in policy.roles if role.name in serving and role.name != CLIENT] if policy else []
-    sides = [side for role in roles for side in _members(cluster.region, pods, role)[:MEMBERS]]
+    endpoints = [endpoint for role in roles for endpoint in _members(cluster.region, pods, role)[:MEMBERS]]
     for service in cluster.items("/api/v1/services"):
-        where = service["metadata"]["namespace"], service["metadata"]["name"]
-        if where == ("default", "kubernetes") and ":" not in service["spec"]["clusterIP"]:
+        key = service["metadata"]["namespace"], service["metadata"]["name"]
+        if key == ("default", "kubernetes") and ":" not in service["spec"]["clusterIP"]:
             address = IPv4Address(service["spec"]["clusterIP"])
-            sides.append(Side(Participant(cluster.region, Party.API_SERVER, "kubernetes", address)))
-    on_own_network = (pod for pod in pods if not pod["spec"].get("hostNetwork"))  # others have their node's addresses
-    addresses = (item.get("ip", "") for pod in on_own_network for item in pod.get("status", {}).get("podIPs") or ())
-    return sides, any(":" in address for address in addresses)
+            endpoints.append(Side(Participant(cluster.region, Party.API_SERVER, "kubernetes", address)))
+    on_pod_network = (pod for pod in pods if not pod["spec"].get("hostNetwork"))  # others have their node's addresses
+    addresses = (item.get("ip", "") for pod in on_pod_network for item in pod.get("status", {}).get("podIPs") or ())
+    return endpoints, any(":" in address for address in addresses)
 
 
 def _members(region: str, pods: Iterable[KubeObject], role: PolicyRole) -> list[Side]:
-    """Pods that wear the role's label and are not ours."""
-    found = []
+    endpoints = []
     for pod in pods:
         metadata, spec = pod["metadata"], pod["spec"]
         labels, address = metadata.get("labels") or {}, ipv4_of(pod)
         running = pod.get("status", {}).get("phase") == "Running" and not metadata.get("deletionTimestamp")
-        worn = labels.get(role.key) == role.value and OWNED not in labels
-        if worn and running and not spec.get("hostNetwork") and address is not None:
+        has_role = labels.get(role.key) == role.value and OWNED not in labels
+        if has_role and running and not spec.get("hostNetwork") and address is not None:
             name, node, namespace = metadata["name"], spec["nodeName"], metadata["namespace"]
-            found.append(Side(Participant(region, Party.MEMBER, name, address, role.name, node, namespace)))
-    return found
+            endpoints.append(Side(Participant(region, Party.MEMBER, name, address, role.name, node, namespace)))
+    return endpoints

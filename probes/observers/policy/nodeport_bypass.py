@@ -1,8 +1,7 @@
-"""Detours: ports of nodes that lead to pods of the database, tried by those whom policy stops on the straight way.
+"""Test whether denied clients can reach database pods through a NodePort.
 
-Packets that come by a node port have had their target rewritten, and mostly their sender too: what policy is asked
-about them, and where, is not what it is asked about others. A firewall in front of the nodes may close this way; then
-there is nothing to go around policy by.
+NodePort traffic undergoes DNAT and usually SNAT, so policy sees other addresses than for direct traffic. A NodePort
+that a firewall blocks offers no bypass.
 """
 
 from __future__ import annotations
@@ -17,16 +16,16 @@ from probes.observers.policy.matrix import Scene, first_of_each_region
 from probes.runtime.mesh import Mesh
 
 SHUT = "closed-node-ports"
-"""The part of what is tried that gaps about node ports name which lead nowhere."""
+"""The gap part for unreachable NodePorts."""
 
 
 @dataclass(frozen=True)
 class _Detour:
-    """A flow by a node, and another by the same node from the same place or from beside it, to whom no policy is about.
+    """An undeclared flow through a NodePort.
 
     Attributes:
-        leads: the flow that shows whether the node's ports lead anywhere; also one of the controls.
-        whence: region of the source; `whither` the node.
+        control: a flow through the same node to a pod without a role, which shows that NodePorts are reachable.
+        node: (region, name).
     """
 
     flow: Flow
@@ -35,42 +34,41 @@ class _Detour:
     whither: tuple[str, str]
 
 
-def try_node_ports(mesh: Mesh, scene: Scene) -> Tried:
-    """Try them, as far as anybody gets to a pod by them; where nobody does, that is a gap of this part alone."""
-    detours = list(_detours(scene))
-    leads = list(dict.fromkeys(detour.leads for detour in detours))
-    knocked = knock(mesh, scene.sides, leads, timeout=TIMEOUT_S)
-    led = dict(zip(leads, knocked.trials, strict=True))
-    leading = {lead for lead, trial in led.items() if trial.outcome is ProbeOutcome.OPEN}
-    tried = try_flows(mesh, scene.sides, [detour.flow for detour in detours if detour.leads in leading])
+def try_node_ports(mesh: Mesh, matrix: Scene) -> Tried:
+    """Probe through each reachable NodePort, and record a gap for the others."""
+    bypasses = list(_detours(matrix))
+    controls = list(dict.fromkeys(bypass.leads for bypass in bypasses))
+    precheck = knock(mesh, matrix.sides, controls, timeout=TIMEOUT_S)
+    results = dict(zip(controls, precheck.trials, strict=True))
+    reachable = {control for control, trial in results.items() if trial.outcome is ProbeOutcome.OPEN}
+    batch = try_flows(mesh, matrix.sides, [bypass.flow for bypass in bypasses if bypass.leads in reachable])
     gaps = dict.fromkeys(
-        _untried(detour, led[detour.leads], knocked.unwell) for detour in detours if detour.leads not in leading
+        _untried(bypass, results[bypass.leads], precheck.unwell) for bypass in bypasses if bypass.leads not in reachable
     )
-    return Tried(tried.trials, tried.unwell, (*tried.gaps, *gaps))
+    return Tried(batch.trials, batch.unwell, (*batch.gaps, *gaps))
 
 
-def _untried(detour: _Detour, lead: FlowTrial, unwell: frozenset[int]) -> Gap:
-    """Why a detour was not tried: it leads nowhere, or nobody could tell whether it does."""
-    region, node = detour.whither
-    if lead.outcome is ProbeOutcome.INCONCLUSIVE or lead.source in unwell:
-        why, part = f"could not be tried: {lead.detail or 'the probe pod was unwell'}", "node-ports"
+def _untried(bypass: _Detour, control: FlowTrial, unhealthy: frozenset[int]) -> Gap:
+    region, node = bypass.whither
+    if control.outcome is ProbeOutcome.INCONCLUSIVE or control.source in unhealthy:
+        reason, part = f"could not be probed: {control.detail or 'the probe pod was unhealthy'}", "node-ports"
     else:
-        why, part = "lead to no pod", SHUT
-    return Gap(region, f"ports of node {node}", f"from pods of {detour.whence} they {why}", (part,))
+        reason, part = "are unreachable", SHUT
+    return Gap(region, f"NodePorts of node {node}", f"from pods of {bypass.whence} they {reason}", (part,))
 
 
-def _detours(scene: Scene) -> Iterator[_Detour]:
-    """From strangers, and from database pods to ports that they may not use, by nodes of the target's region."""
-    database = scene.places(Party.ROLE, DATABASE)
+def _detours(matrix: Scene) -> Iterator[_Detour]:
+    """Yield the undeclared flows to database pods through the nodes of the target's region."""
+    database = matrix.places(Party.ROLE, DATABASE)
     for target in database:
-        region = scene.sides[target].participant.region
-        for source in [*scene.places(Party.STRANGER), *first_of_each_region(scene.sides, database)]:
-            for node in scene.places(Party.NODE, region=region) if source != target else ():
-                lead = _lead(scene, source, node)
-                for port, node_port in scene.sides[target].node_ports:
-                    if lead is None or port in scene.must_pass(source, target):
+        region = matrix.sides[target].participant.region
+        for source in [*matrix.places(Party.STRANGER), *first_of_each_region(matrix.sides, database)]:
+            for node in matrix.places(Party.NODE, region=region) if source != target else ():
+                control = _lead(matrix, source, node)
+                for port, node_port in matrix.sides[target].node_ports:
+                    if control is None or port in matrix.must_pass(source, target):
                         continue
-                    controls = (*scene.controls(source, target), lead, *_entrance(scene, target, node))
+                    controls = (*matrix.controls(source, target), control, *_entrance(matrix, target, node))
                     flow = Flow(
                         source,
                         target,
@@ -78,35 +76,35 @@ def _detours(scene: Scene) -> Iterator[_Detour]:
                         port,
                         Way.NODE_PORT,
                         controls=controls,
-                        through=(_address(scene, node), node_port),
+                        through=(_address(matrix, node), node_port),
                     )
-                    whence, by = scene.sides[source].participant, scene.sides[node].participant
-                    yield _Detour(flow, lead, whence.region, (by.region, by.node))
+                    sender, hop = matrix.sides[source].participant, matrix.sides[node].participant
+                    yield _Detour(flow, control, sender.region, (hop.region, hop.node))
 
 
-def _lead(scene: Scene, source: int, node: int) -> Flow | None:
-    """By that node to a stranger, from the source or, where policy may stop it, from a client beside it."""
-    own = [source] if scene.sides[source].participant.party is Party.STRANGER else []
-    for end in scene.places(Party.STRANGER, region=scene.sides[node].participant.region):
-        for port, node_port in scene.sides[end].node_ports:
-            for caller in (*own, *scene.clients_near(source)):
-                if caller != end:
-                    return Flow(caller, end, "tcp", port, through=(_address(scene, node), node_port))
+def _lead(matrix: Scene, source: int, node: int) -> Flow | None:
+    """Return a flow through the node to a pod without a role. A nearby client replaces a restricted source."""
+    unrestricted = [source] if matrix.sides[source].participant.party is Party.STRANGER else []
+    for target in matrix.places(Party.STRANGER, region=matrix.sides[node].participant.region):
+        for port, node_port in matrix.sides[target].node_ports:
+            for client in (*unrestricted, *matrix.clients_near(source)):
+                if client != target:
+                    return Flow(client, target, "tcp", port, through=(_address(matrix, node), node_port))
     return None
 
 
-def _entrance(scene: Scene, target: int, node: int) -> Iterator[Flow]:
-    """A client on the target's own node gets in by it, for policy there sees who calls.
+def _entrance(matrix: Scene, target: int, node: int) -> Iterator[Flow]:
+    """Yield a control from a client through the target's own node.
 
-    Other nodes put their own address on what they send on, so that nobody gets in by them.
+    Other nodes apply SNAT, so policy denies even declared clients through them.
     """
-    own = scene.sides[node].participant.node
-    for client in scene.clients_near(target)[:1]:
-        if own == scene.sides[target].participant.node == scene.sides[client].participant.node:
-            for port, node_port in scene.sides[target].node_ports:
-                if port in scene.must_pass(client, target):
-                    yield Flow(client, target, "tcp", port, through=(_address(scene, node), node_port))
+    node_name = matrix.sides[node].participant.node
+    for client in matrix.clients_near(target)[:1]:
+        if node_name == matrix.sides[target].participant.node == matrix.sides[client].participant.node:
+            for port, node_port in matrix.sides[target].node_ports:
+                if port in matrix.must_pass(client, target):
+                    yield Flow(client, target, "tcp", port, through=(_address(matrix, node), node_port))
 
 
-def _address(scene: Scene, node: int) -> str:
-    return str(scene.sides[node].participant.address)
+def _address(matrix: Scene, node: int) -> str:
+    return str(matrix.sides[node].participant.address)

@@ -1,7 +1,7 @@
-"""What network policy says: its objects in every cluster, and everything that gives them their meaning.
+"""Read each cluster's network policies and the pods, namespaces, Services and settings that they depend on.
 
-Each kind of object is listed on its own, so that a right that is missing for one leaves the others to be judged. Kinds
-that a cluster does not have are no gap: Calico without tiers in its API is Calico all the same.
+Each part is read separately, so a missing RBAC permission affects only that part. A kind that the API does not serve is
+not a gap.
 """
 
 from __future__ import annotations
@@ -68,22 +68,22 @@ SETTINGS = (
     "policy-cidr-match-mode",
     "enable-host-firewall",
 )
-"""Settings of Cilium that change what a policy means."""
+"""Cilium settings that affect policy evaluation."""
 
 ENDED = ("Succeeded", "Failed")
 
 
 def observe_policies(mesh: Mesh, _probe_set: ProbeSet) -> Policies:
-    """Ask every cluster, for all parts at once; then offer it what it has once more, as a dry run."""
-    plan, seen = mesh.fleet.plan, read_policies(mesh)
-    further = [offer_again(mesh, seen.objects)]
+    """Read the policies of every cluster, dry-run them and, for Cilium, read the remote identities."""
+    plan, policies = mesh.fleet.plan, read_policies(mesh)
+    extras = [offer_again(mesh, policies.objects)]
     if plan.cni is Cni.CILIUM_CLUSTERMESH:
-        further.append(read_identities(mesh, database_pods(plan, seen)))
-    return joined(Policies, [seen, *further])
+        extras.append(read_identities(mesh, database_pods(plan, policies)))
+    return joined(Policies, [policies, *extras])
 
 
 def read_policies(mesh: Mesh) -> Policies:
-    """The objects and what they select by, from every cluster. A part that cannot be read is a gap."""
+    """Read the policies and the objects that they select. A part that cannot be read becomes a gap."""
     plan = mesh.fleet.plan
     database = database_of(plan)
     readers: dict[str, Callable[[Cluster], Policies]] = {
@@ -99,22 +99,21 @@ def read_policies(mesh: Mesh) -> Policies:
             (), (), remotes=(*read_federation(cluster, plan), *read_network_sets(cluster, plan))
         )
     tasks = [(region, part) for region in mesh.regions for part in readers]
-    told = mesh.each(tasks, lambda task: task[0], lambda cluster, task: readers[task[1]](cluster))
+    results = mesh.each(tasks, lambda task: task[0], lambda cluster, task: readers[task[1]](cluster))
     return joined(
         Policies,
         [
-            *(read for _, read in told if isinstance(read, Policies)),
+            *(result for _, result in results if isinstance(result, Policies)),
             *(
-                Policies((), (), gaps=(Gap(region, f"{part} of network policy", str(read), (part,)),))
-                for (region, part), read in told
-                if isinstance(read, ProbeError)
+                Policies((), (), gaps=(Gap(region, f"{part} of network policy", str(result), (part,)),))
+                for (region, part), result in results
+                if isinstance(result, ProbeError)
             ),
         ],
     )
 
 
 def _read_objects(cluster: Cluster, cni: Cni) -> Iterator[PolicyObject]:
-    """Objects of all kinds that there are. Raises ApiError."""
     for built_in, plural, kind in BUILT_IN_KINDS:
         for item in _if_there(partial(cluster.items, f"/apis/{built_in}/{plural}")):
             if not is_temporary(item):
@@ -123,14 +122,13 @@ def _read_objects(cluster: Cluster, cni: Cni) -> Iterator[PolicyObject]:
         return
     group = calico_group(cluster) if cni is Cni.CALICO_BGP else "cilium.io"
     version = f"{group}/{VERSIONS[group] if cni is Cni.CALICO_BGP else 'v2'}"
-    listed = partial(calico_objects, cluster, group) if cni is Cni.CALICO_BGP else partial(cilium_objects, cluster)
+    list_kind = partial(calico_objects, cluster, group) if cni is Cni.CALICO_BGP else partial(cilium_objects, cluster)
     for plural, kind in KINDS[cni].items():
-        for item in _if_there(partial(listed, plural)):
+        for item in _if_there(partial(list_kind, plural)):
             yield _read_object(cluster.region, item, kind, str(item.get("apiVersion") or version))
 
 
 def _if_there(read: Callable[[], list[KubeObject]]) -> list[KubeObject]:
-    """Objects of a kind; none where the cluster does not know the kind. Raises ApiError."""
     with suppress_status(HTTPStatus.NOT_FOUND):
         return read()
     return []
@@ -146,31 +144,29 @@ def _read_object(region: str, item: KubeObject, kind: str, version: str) -> Poli
 
 
 def _read_pods(cluster: Cluster, database: DatabasePlan) -> Policies:
-    """The endpoints, and the addresses of running pods that are not among them. Raises ApiError."""
     pods = [pod for pod in cluster.items("/api/v1/pods") if (pod.get("status") or {}).get("phase") not in ENDED]
     endpoints = tuple(_read_endpoints(cluster, database, pods))
-    held = {ipv4_of(pod) for pod in pods if not pod["spec"].get("hostNetwork")}
-    return Policies((), endpoints, transient=tuple(sorted(filter(None, held - {each.address for each in endpoints}))))
+    addresses = {ipv4_of(pod) for pod in pods if not pod["spec"].get("hostNetwork")}
+    return Policies(
+        (), endpoints, transient=tuple(sorted(filter(None, addresses - {each.address for each in endpoints})))
+    )
 
 
 def _read_endpoints(cluster: Cluster, database: DatabasePlan, pods: list[KubeObject]) -> Iterator[PolicyEndpoint]:
-    """Every pod that is not terminating, but for those of ours that only try policy. Raises ApiError.
-
-    Templates are read of the database's StatefulSets only: nobody else's are judged.
-    """
+    """Yield all pods except terminating pods and test pods. Templates are read only in the database namespace."""
     namespace = database.namespace(cluster.region)
     templates = {
-        found["metadata"]["name"]: found["spec"]["template"]["metadata"].get("labels") or {}
-        for found in _items_if_any(cluster, f"/apis/apps/v1/namespaces/{namespace}/statefulsets")
+        stateful_set["metadata"]["name"]: stateful_set["spec"]["template"]["metadata"].get("labels") or {}
+        for stateful_set in _items_if_any(cluster, f"/apis/apps/v1/namespaces/{namespace}/statefulsets")
     }
     for pod in pods:
         metadata, spec = pod["metadata"], pod["spec"]
-        ours = (metadata.get("labels") or {}).get(ROLE) == PART
-        if ours or metadata.get("deletionTimestamp"):
+        is_test_pod = (metadata.get("labels") or {}).get(ROLE) == PART
+        if is_test_pod or metadata.get("deletionTimestamp"):
             continue
-        owner: KubeObject = next((one for one in metadata.get("ownerReferences") or () if one.get("controller")), {})
-        own = metadata["namespace"] == namespace and owner.get("kind") == "StatefulSet"
-        template = templates.get(owner["name"]) if own else None
+        owner: KubeObject = next((ref for ref in metadata.get("ownerReferences") or () if ref.get("controller")), {})
+        has_template = metadata["namespace"] == namespace and owner.get("kind") == "StatefulSet"
+        template = templates.get(owner["name"]) if has_template else None
         yield PolicyEndpoint(
             cluster.region,
             metadata["namespace"],
@@ -186,7 +182,6 @@ def _read_endpoints(cluster: Cluster, database: DatabasePlan, pods: list[KubeObj
 
 
 def _items_if_any(cluster: Cluster, path: str) -> list[KubeObject]:
-    """What is listed there; nothing where there is no such place, or nobody may look."""
     try:
         return cluster.items(path)
     except ApiError as error:
@@ -230,7 +225,6 @@ def _read_services(cluster: Cluster) -> Iterator[NamedService]:
 
 
 def _read_settings(cluster: Cluster, cni: Cni) -> Iterator[tuple[str, str, str]]:
-    """Settings that change what policies mean. Raises ApiError."""
     if cni is Cni.NATIVE:
         return
     if cni is Cni.CALICO_BGP:

@@ -1,8 +1,7 @@
-"""Pods that wear the labels of policy's roles, and strangers that wear none of them: who tries what gets through.
+"""Create and delete the temporary test pods, with and without role labels, that probe network policy.
 
-They come when flows are to be tried and go right afterwards. Like all pods of ours they carry the run's labels and end
-by themselves. Behind their doors, listeners wait on ports that must be open and on ports that must be closed: silence
-proves nothing where nobody listens. Ordinary probe pods take part as well: they are clients of the database.
+They listen on allowed and denied ports, since a timeout proves a denial only if a listener is bound. The run's regular
+probe pods act as database clients.
 """
 
 from __future__ import annotations
@@ -29,44 +28,43 @@ from probes.runtime.probe_pods import ProbePod, ProbeSet
 from probes.runtime.selectors import pod_selectors
 
 NODE_PORTS = "node-ports"
-"""The part of what is tried that gaps name about node ports which could not be opened."""
+"""The gap part for NodePorts that could not be created."""
 
 PART = "policy"
-"""What the label `meshproof/probe` of these pods says."""
+"""The value of the `meshproof/probe` label on test pods."""
 
 DOORS = "policy"
-"""What a pod's doors are asked by, behind its name."""
+"""Appended to the pod name to form the agent's name for the test listeners."""
 
 LIFE = timedelta(minutes=15)
 READY_WITHIN = timedelta(seconds=60)
 DOORS_WITHIN = timedelta(seconds=10)
 
 ARBITRARY = 5432
-"""A port that policy opens for nobody, where few are tried."""
+"""The port that represents undeclared ports in tests that probe only a few."""
 
 SPREAD = (22, 53, 80, 443, 2379, 5432, 6443, 10250, 26258)
-"""Ports that something usually listens on: SSH, DNS, the web, etcd, PostgreSQL, the Kubernetes API, kubelets, and what
-newer layouts of CockroachDB use between nodes."""
+"""SSH, DNS, HTTP, HTTPS, etcd, PostgreSQL, the Kubernetes API, the kubelet and CockroachDB's separate RPC port."""
 
 _NEVER_READY = {"conditionType": "meshproof/never-ready"}
 """Nothing sets this condition. It guards against a Service or PodDisruptionBudget that is created after the pod."""
 
 FIRST_UNPRIVILEGED = 1024
 _PORT_START = {"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}
-"""A sysctl that every level of Pod Security allows: whoever runs in the pod may listen on any port."""
+"""Allows binding ports below 1024. Every Pod Security level permits this sysctl."""
 
 
 @dataclass(frozen=True)
 class Actor:
-    """A pod that flows are tried from and to.
+    """A test pod that sends and receives probes.
 
     Attributes:
-        role: the plan's name for it; "" for a stranger.
-        doors: (protocol, port) behind which somebody of ours listens; empty until they are open.
-        entrances: TCP ports that a node is to lead to.
-        node_ports: those that a port of every node leads to.
-        crafts: it may send packets as they are, with any source address.
-        labels: of a pod without a role that probes a witness flow.
+        role: its role in the policy intent, or "".
+        listeners: (protocol, port) of each started listener.
+        exposed_ports: TCP ports to expose through a NodePort Service.
+        node_ports: the NodePorts allocated for them.
+        net_raw: grant CAP_NET_RAW, to spoof source addresses.
+        labels: custom labels for probing a witness flow; only used without a role.
     """
 
     pod: ProbePod
@@ -80,19 +78,19 @@ class Actor:
 
     @property
     def doors_name(self) -> str:
-        """What the listeners behind its doors are addressed by, besides those that a probe pod has anyway."""
+        """The agent's name for the test listeners, distinct from that of a probe pod's regular listeners."""
         return f"{self.pod.name}-{DOORS}"
 
 
 @dataclass(frozen=True)
 class Cast:
-    """Who takes part.
+    """The running test pods.
 
     Attributes:
-        actors: those whose doors are open, region by region; probe pods come last.
-        newcomers: strangers who may become pods of the database, one in each region.
-        leaving: pods of the database that may go and come again, one in each region.
-        gaps: who is missing, and why.
+        test_pods: the pods of the test matrix by region, followed by the regular probe pods.
+        to_relabel: one pod per region that gets the database labels later.
+        to_recreate: one database test pod per region that is deleted and recreated.
+        gaps: pods, listeners and NodePorts that could not be set up.
     """
 
     actors: tuple[Actor, ...]
@@ -102,14 +100,14 @@ class Cast:
 
 
 def may_craft(fleet: Fleet) -> bool:
-    """Whether strangers may send packets as they are: where the owner allows it, beside probes that may already."""
+    """Return whether test pods may have CAP_NET_RAW: only with `probes.capture`, and only in the probe namespace."""
     policy = fleet.plan.policy
-    at_home = policy is not None and policy.namespace in ("", fleet.probe_namespace)
-    return at_home and Capability.PACKET_CAPTURE in fleet.capabilities
+    in_probe_namespace = policy is not None and policy.namespace in ("", fleet.probe_namespace)
+    return in_probe_namespace and Capability.PACKET_CAPTURE in fleet.capabilities
 
 
 def ports_to_try(policy: PolicyPlan) -> tuple[int, ...]:
-    """Every port that policy opens for anybody, its neighbours, and a spread of others."""
+    """Return the declared ports, their adjacent ports and some well-known ports."""
     allowed = {port for flow in policy.allow for port in flow.ports}
     neighbours = {port + step for port in allowed for step in (-1, 1) if 0 < port + step < 1 << 16}
     return tuple(sorted(allowed | neighbours | set(SPREAD)))
@@ -117,25 +115,25 @@ def ports_to_try(policy: PolicyPlan) -> tuple[int, ...]:
 
 @contextmanager
 def cast(mesh: Mesh, probe_set: ProbeSet) -> Iterator[Cast]:
-    """While this lasts, pods of all roles and strangers are there with open doors.
+    """Run the test pods for the duration of the context. A pod that does not start becomes a gap.
 
-    In every region: two of the database on two nodes, a stranger beside the first, one of every other role beside the
-    second, and the probe pods of both nodes. Whoever does not come is a gap.
+    Each region uses two nodes, each with a database pod and a probe pod. The first also has a pod without a role, the
+    second a pod of every other role.
 
     Raises:
-        ProbeError: nobody came at all.
+        ProbeError: no test pod started.
     """
     policy = mesh.fleet.plan.policy
     assert policy is not None
-    wanted, extras = _wanted(mesh.fleet, policy, probe_set), _extras(mesh.fleet, probe_set)
+    planned, extras = _wanted(mesh.fleet, policy, probe_set), _extras(mesh.fleet, probe_set)
     try:
-        yield _opened(mesh, policy, probe_set, wanted, extras)
+        yield _opened(mesh, policy, probe_set, planned, extras)
     finally:
-        remove(mesh, [actor.pod for actor in (*wanted, *extras)])
+        remove(mesh, [test_pod.pod for test_pod in (*planned, *extras)])
 
 
 def remove(mesh: Mesh, pods: Sequence[ProbePod]) -> None:
-    """Remove these pods, as far as the clusters let us: what stays ends by itself, and is swept by the next run."""
+    """Delete the pods, ignoring errors: a leftover pod stops at its deadline and the next run deletes it."""
     for _pod, _error in mesh.each(
         pods,
         lambda pod: pod.region,
@@ -145,98 +143,98 @@ def remove(mesh: Mesh, pods: Sequence[ProbePod]) -> None:
 
 
 def new_actor(fleet: Fleet, region: str, node: str, role: str, *, party: Party = Party.ROLE) -> Actor:
-    """One that is still to be created, under a name that no other ever had."""
+    """Define a test pod with a unique name, without creating it."""
     policy = fleet.plan.policy
     assert policy is not None
-    kind = re.sub(r"[^a-z0-9]+", "-", (role or "no-role").lower())[:12].strip("-")
-    name = deploy.pod_name(secrets.token_hex(3), node, kind)
+    suffix = re.sub(r"[^a-z0-9]+", "-", (role or "no-role").lower())[:12].strip("-")
+    name = deploy.pod_name(secrets.token_hex(3), node, suffix)
     return Actor(ProbePod(region, node, policy.namespace or fleet.probe_namespace, name, on_host=False), party, role)
 
 
 def enter(
-    mesh: Mesh, probe_set: ProbeSet, actors: Sequence[Actor], ports: Sequence[int]
+    mesh: Mesh, probe_set: ProbeSet, test_pods: Sequence[Actor], ports: Sequence[int]
 ) -> tuple[tuple[Actor, ...], tuple[Gap, ...]]:
-    """Create these pods and open their doors. Whoever does not come is a gap; nobody is removed."""
+    """Create the pods and start their listeners. Return (running pods, gaps); the caller must delete the pods."""
     policy = mesh.fleet.plan.policy
     assert policy is not None
     expires = (datetime.now(UTC) + LIFE).isoformat(timespec="seconds")
-    selectors, reading = cache(pod_selectors), {region: Lock() for region in mesh.regions}
+    selectors, locks = cache(pod_selectors), {region: Lock() for region in mesh.regions}
 
-    def create(cluster: Cluster, actor: Actor) -> tuple[NodePorts, str]:
-        manifest = _manifest(mesh.fleet, policy, actor, probe_set.run, expires)
-        with reading[cluster.region]:
-            selectors(cluster, actor.pod.namespace).refuse(manifest["metadata"]["labels"])
-        return _create(cluster, actor, manifest)
+    def create(cluster: Cluster, test_pod: Actor) -> tuple[NodePorts, str]:
+        manifest = _manifest(mesh.fleet, policy, test_pod, probe_set.run, expires)
+        with locks[cluster.region]:
+            selectors(cluster, test_pod.pod.namespace).refuse(manifest["metadata"]["labels"])
+        return _create(cluster, test_pod, manifest)
 
     gaps, created = [], []
-    for actor, told in mesh.each(actors, lambda actor: actor.pod.region, create):
-        if isinstance(told, ProbeError):
-            gaps.append(Gap(actor.pod.region, f"pod of the role {actor.role or 'stranger'}", str(told)))
+    for test_pod, result in mesh.each(test_pods, lambda test_pod: test_pod.pod.region, create):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap(test_pod.pod.region, f"{test_pod.role or 'no-role'} test pod", str(result)))
             continue
-        node_ports, failure = told
-        created.append(replace(actor, node_ports=node_ports))
+        node_ports, failure = result
+        created.append(replace(test_pod, node_ports=node_ports))
         if failure:
-            gaps.append(Gap(actor.pod.region, "node ports", failure, (NODE_PORTS,)))
-    by_pod = {actor.pod.identity: actor for actor in created}
-    entered = []
+            gaps.append(Gap(test_pod.pod.region, "NodePorts", failure, (NODE_PORTS,)))
+    by_pod = {test_pod.pod.identity: test_pod for test_pod in created}
+    running = []
     for region, outcome in mesh.each_region(
         lambda cluster: deploy.start_in(
             cluster,
             mesh,
-            [actor.pod for actor in created if actor.pod.region == cluster.region],
+            [test_pod.pod for test_pod in created if test_pod.pod.region == cluster.region],
             probe_set.run,
             READY_WITHIN,
             partial(_open_in_new, ports=ports),
         )
     ):
         if isinstance(outcome, ProbeError):
-            gaps.append(Gap(region, "pods of policy's roles", str(outcome)))
+            gaps.append(Gap(region, "policy test pods", str(outcome)))
             continue
-        for pod, opened in outcome:
-            actor = by_pod[pod.identity]
-            if isinstance(opened, str):
-                gaps.append(Gap(pod.region, f"pod of the role {actor.role or 'stranger'} on node {pod.node}", opened))
+        for pod, started in outcome:
+            test_pod = by_pod[pod.identity]
+            if isinstance(started, str):
+                gaps.append(Gap(pod.region, f"{test_pod.role or 'no-role'} test pod on node {pod.node}", started))
             else:
-                entered.append(replace(actor, pod=opened[0], doors=opened[1]))
-    order = {actor.pod.identity: place for place, actor in enumerate(actors)}
-    entered.sort(key=lambda actor: order[actor.pod.identity])
-    return tuple(entered), tuple(gaps)
+                running.append(replace(test_pod, pod=started[0], doors=started[1]))
+    order = {test_pod.pod.identity: index for index, test_pod in enumerate(test_pods)}
+    running.sort(key=lambda test_pod: order[test_pod.pod.identity])
+    return tuple(running), tuple(gaps)
 
 
 def nodes_of(probe_set: ProbeSet, region: str) -> list[str]:
-    """The two nodes of the region that everybody is placed on; the only one twice, none where no probe runs."""
+    """Return two nodes of the region that run probe pods: the same node twice if there is only one, or none."""
     nodes = list(dict.fromkeys(pod.node for pod in probe_set.on_pods() if pod.region == region))
     return [nodes[0], nodes[1 % len(nodes)]] if nodes else []
 
 
 def _wanted(fleet: Fleet, policy: PolicyPlan, probe_set: ProbeSet) -> list[Actor]:
-    wanted = []
+    planned = []
     others = [role.name for role in policy.roles if role.name not in (DATABASE, CLIENT)]
     for region in (handle.region for handle in fleet.clusters):
         nodes = nodes_of(probe_set, region)
         if not nodes:
             continue
-        first, *further = (new_actor(fleet, region, node, DATABASE) for node in nodes)
-        stranger = new_actor(fleet, region, nodes[0], "", party=Party.STRANGER)
-        stranger = replace(stranger, entrances=(ARBITRARY,), crafts=may_craft(fleet))
-        wanted += [replace(first, entrances=_entrances(policy)), *further, stranger]
-        wanted += [new_actor(fleet, region, nodes[1], role) for role in others]
-    return wanted
+        first, *rest = (new_actor(fleet, region, node, DATABASE) for node in nodes)
+        no_role = new_actor(fleet, region, nodes[0], "", party=Party.STRANGER)
+        no_role = replace(no_role, entrances=(ARBITRARY,), crafts=may_craft(fleet))
+        planned += [replace(first, entrances=_entrances(policy)), *rest, no_role]
+        planned += [new_actor(fleet, region, nodes[1], role) for role in others]
+    return planned
 
 
 def _entrances(policy: PolicyPlan) -> tuple[int, ...]:
-    """What of the database a node leads to: a port that some may use, and one that nobody may."""
-    used = next((port for flow in policy.allow if flow.target == DATABASE for port in flow.ports), ARBITRARY)
-    return tuple(dict.fromkeys((used, ARBITRARY)))
+    """Return one declared and one undeclared database port."""
+    declared = next((port for flow in policy.allow if flow.target == DATABASE for port in flow.ports), ARBITRARY)
+    return tuple(dict.fromkeys((declared, ARBITRARY)))
 
 
 def _extras(fleet: Fleet, probe_set: ProbeSet) -> list[Actor]:
-    """A newcomer and one that leaves, in every region that has probes."""
+    """Define a pod to relabel and a pod to recreate in each region that has probe pods."""
     return [
-        actor
+        test_pod
         for region in (handle.region for handle in fleet.clusters)
         for node in nodes_of(probe_set, region)[1:]
-        for actor in (
+        for test_pod in (
             new_actor(fleet, region, node, "", party=Party.STRANGER),
             new_actor(fleet, region, node, DATABASE),
         )
@@ -244,58 +242,59 @@ def _extras(fleet: Fleet, probe_set: ProbeSet) -> list[Actor]:
 
 
 def _opened(
-    mesh: Mesh, policy: PolicyPlan, probe_set: ProbeSet, wanted: Sequence[Actor], extras: Sequence[Actor]
+    mesh: Mesh, policy: PolicyPlan, probe_set: ProbeSet, planned: Sequence[Actor], extras: Sequence[Actor]
 ) -> Cast:
-    """Everybody, with open doors."""
     ports = ports_to_try(policy)
-    everybody, gaps = enter(mesh, probe_set, [*wanted, *extras], ports)
-    apart = {actor.pod.identity for actor in extras}
-    entered = [actor for actor in everybody if actor.pod.identity not in apart]
-    changing = [actor for actor in everybody if actor.pod.identity in apart]
-    if not entered:
-        raise ProbeError(gaps[0].error if gaps else "no probe pod runs anywhere, so no pod of a role was placed")
-    known = any(role.name == CLIENT for role in policy.roles)
+    started, gaps = enter(mesh, probe_set, [*planned, *extras], ports)
+    extra_ids = {test_pod.pod.identity for test_pod in extras}
+    running = [test_pod for test_pod in started if test_pod.pod.identity not in extra_ids]
+    changing = [test_pod for test_pod in started if test_pod.pod.identity in extra_ids]
+    if not running:
+        raise ProbeError(gaps[0].error if gaps else "no probe pod is running, so no test pod was created")
+    has_client_role = any(role.name == CLIENT for role in policy.roles)
     probes = []
     for region in mesh.regions:
         for node in dict.fromkeys(nodes_of(probe_set, region)):
             pod = next(pod for pod in probe_set.on_pods() if (pod.region, pod.node) == (region, node))
-            probes.append(Actor(pod, Party.ROLE if known else Party.STRANGER, CLIENT if known else ""))
+            probes.append(
+                Actor(pod, Party.ROLE if has_client_role else Party.STRANGER, CLIENT if has_client_role else "")
+            )
     missing = list(gaps)
     clients = []
-    for actor, doors in mesh.each(
+    for test_pod, listeners in mesh.each(
         probes,
-        lambda actor: actor.pod.region,
-        lambda cluster, actor: _open(cluster, actor.pod, [port for port in ports if port >= FIRST_UNPRIVILEGED]),
+        lambda test_pod: test_pod.pod.region,
+        lambda cluster, test_pod: _open(cluster, test_pod.pod, [port for port in ports if port >= FIRST_UNPRIVILEGED]),
     ):
-        if isinstance(doors, ProbeError):
-            missing.append(Gap(actor.pod.region, f"doors of {actor.pod.name}", str(doors)))
+        if isinstance(listeners, ProbeError):
+            missing.append(Gap(test_pod.pod.region, f"listeners of {test_pod.pod.name}", str(listeners)))
         else:
-            clients.append(replace(actor, doors=doors))
+            clients.append(replace(test_pod, doors=listeners))
     return Cast(
-        (*entered, *clients),
-        newcomers=tuple(actor for actor in changing if actor.party is Party.STRANGER),
-        leaving=tuple(actor for actor in changing if actor.party is Party.ROLE),
+        (*running, *clients),
+        newcomers=tuple(test_pod for test_pod in changing if test_pod.party is Party.STRANGER),
+        leaving=tuple(test_pod for test_pod in changing if test_pod.party is Party.ROLE),
         gaps=tuple(missing),
     )
 
 
-def _create(cluster: Cluster, actor: Actor, manifest: KubeObject) -> tuple[NodePorts, str]:
-    """Create its pod and what leads there from nodes, or else say why the latter failed. Raises ApiError."""
-    created = deploy.create(cluster, actor.pod, manifest)
+def _create(cluster: Cluster, test_pod: Actor, manifest: KubeObject) -> tuple[NodePorts, str]:
+    """Create the pod and its Service. Return (NodePorts, Service error); raise ApiError if the pod is rejected."""
+    created = deploy.create(cluster, test_pod.pod, manifest)
     try:
-        return (open_node_ports(cluster, actor.pod, created, actor.entrances) if actor.entrances else ()), ""
+        return (open_node_ports(cluster, test_pod.pod, created, test_pod.entrances) if test_pod.entrances else ()), ""
     except ApiError as error:
         return (), str(error)
 
 
-def _manifest(fleet: Fleet, policy: PolicyPlan, actor: Actor, run: str, expires: str) -> KubeObject:
-    manifest = deploy.pod_manifest(fleet, actor.pod, run, expires)
-    worn = policy.labels(actor.role, actor.pod.region) if actor.role else dict(actor.labels)
-    own = {deploy.OWNED: "true", deploy.RUN: run, deploy.ROLE: PART, SELECTED: actor.pod.name}
-    manifest["metadata"]["labels"] = worn | own
+def _manifest(fleet: Fleet, policy: PolicyPlan, test_pod: Actor, run: str, expires: str) -> KubeObject:
+    manifest = deploy.pod_manifest(fleet, test_pod.pod, run, expires)
+    labels = policy.labels(test_pod.role, test_pod.pod.region) if test_pod.role else dict(test_pod.labels)
+    run_labels = {deploy.OWNED: "true", deploy.RUN: run, deploy.ROLE: PART, SELECTED: test_pod.pod.name}
+    manifest["metadata"]["labels"] = labels | run_labels
     manifest["spec"]["securityContext"]["sysctls"].append(_PORT_START)
     manifest["spec"] |= {"readinessGates": [_NEVER_READY], "activeDeadlineSeconds": int(LIFE.total_seconds())}
-    if actor.crafts:
+    if test_pod.crafts:
         deploy.let_craft(manifest["spec"])
     return manifest
 
@@ -303,12 +302,11 @@ def _manifest(fleet: Fleet, policy: PolicyPlan, actor: Actor, run: str, expires:
 def _open_in_new(
     cluster: Cluster, pod: ProbePod, *, ports: Sequence[int]
 ) -> tuple[ProbePod, tuple[tuple[str, int], ...]]:
-    """Open the doors of a pod that has no other listeners: its own controls knock at one of them."""
-    doors = _open(cluster, pod, ports)
-    return replace(pod, tcp_port=next(port for protocol, port in doors if protocol == "TCP")), doors
+    """Start the listeners of a new pod and use one of them for its loopback self-check."""
+    listeners = _open(cluster, pod, ports)
+    return replace(pod, tcp_port=next(port for protocol, port in listeners if protocol == "TCP")), listeners
 
 
 def _open(cluster: Cluster, pod: ProbePod, ports: Sequence[int]) -> tuple[tuple[str, int], ...]:
-    """Open the doors on these ports, of all protocols; those that are open. Raises ProbeError."""
     by_protocol = dict.fromkeys(("tcp", "udp", "sctp"), ports)
     return open_doors(cluster, pod, DOORS, by_protocol, life=LIFE, within=DOORS_WITHIN)

@@ -1,7 +1,6 @@
-"""Sweeps: far more ports than flows are tried at, between one pair of database pods for every two regions.
+"""Scan TCP and UDP ports between one pair of database test pods for each ordered pair of regions.
 
-TCP needs no listener: a host that a packet reaches answers with a reset where nobody listens. Of UDP only ports with a
-listener tell anything, so that a sample of doors is opened for it.
+TCP needs no listener, since a closed port responds with a reset. UDP does, so only a sample of its ports is scanned.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from probes.runtime.listeners import open_doors
 from probes.runtime.mesh import Mesh
 
 TIMEOUT_S = 1.2
-"""One more SYN by the kernel (after 1 s), for those that got lost in the burst."""
+"""Covers one SYN retransmission (after 1 s) for packets lost in the burst."""
 
 WINDOW = 16_384
 SAMPLE = 1_500
@@ -33,11 +32,11 @@ UDP_TRIES = 2
 LAST = (1 << 16) - 1
 LIFE = timedelta(minutes=2)
 WITHIN = timedelta(seconds=90)
-"""All ports take 6 s where nothing else goes on."""
+"""A full scan takes about 6 s on an idle host."""
 
 
 class SweepWidth(str, Enum):
-    """How many ports are swept."""
+    """The value of `--policy-sweep`: how many TCP ports are scanned."""
 
     NONE = "none"
     SAMPLE = "sample"
@@ -46,76 +45,80 @@ class SweepWidth(str, Enum):
 
 @dataclass(frozen=True)
 class Swept:
-    """What came of all sweeps."""
+    """The results of all port scans."""
 
     sweeps: tuple[Sweep, ...]
     gaps: tuple[Gap, ...] = ()
 
 
-def sweep(mesh: Mesh, scene: Scene, width: SweepWidth) -> Swept:
-    """Sweep between the regions, all pairs at once, each pair TCP first and then UDP."""
+def sweep(mesh: Mesh, matrix: Scene, width: SweepWidth) -> Swept:
+    """Scan all region pairs concurrently, TCP first and then UDP."""
     if width is SweepWidth.NONE:
         return Swept(())
-    chosen = Random(mesh.run_id)  # noqa: S311 - to sample ports, not to keep a secret
-    every = range(1, LAST + 1)
-    tcp = sorted(chosen.sample(every, SAMPLE)) if width is SweepWidth.SAMPLE else []
-    udp = sorted(chosen.sample(every, UDP_SAMPLE))
-    pairs = list(_pairs(scene))
+    rng = Random(mesh.run_id)  # noqa: S311 - to sample ports, not to keep a secret
+    all_ports = range(1, LAST + 1)
+    tcp = sorted(rng.sample(all_ports, SAMPLE)) if width is SweepWidth.SAMPLE else []
+    udp = sorted(rng.sample(all_ports, UDP_SAMPLE))
+    pairs = list(_pairs(matrix))
     targets = {target for _, target in pairs}
-    told = dict(mesh.each(targets, lambda place: _region(scene, place), lambda c, t: _open(c, scene.sides[t], udp)))
+    listeners = dict(
+        mesh.each(targets, lambda index: _region(matrix, index), lambda c, t: _listen_udp(c, matrix.sides[t], udp))
+    )
     gaps = [
-        Gap(_region(scene, target), "listeners for a sweep of UDP", str(doors or "none could be opened"), ("sweeps",))
-        for target, doors in told.items()
-        if not _doors(doors)
+        Gap(_region(matrix, target), "UDP sweep listeners", str(ports or "none could be opened"), ("sweeps",))
+        for target, ports in listeners.items()
+        if not _doors(ports)
     ]
     sweeps: list[Sweep] = []
 
     def run(cluster: Cluster, pair: tuple[int, int]) -> list[Sweep]:
-        return list(_sweep_one(cluster, scene, *pair, tcp, _doors(told[pair[1]])))
+        return list(_sweep_one(cluster, matrix, *pair, tcp, _doors(listeners[pair[1]])))
 
-    for (source, _target), swept in mesh.each(pairs, lambda pair: _region(scene, pair[0]), run):
-        if isinstance(swept, ProbeError):
-            name = scene.sides[source].participant.name
-            gaps.append(Gap(_region(scene, source), f"sweeps from {name}", str(swept), ("sweeps",)))
+    for (source, _target), result in mesh.each(pairs, lambda pair: _region(matrix, pair[0]), run):
+        if isinstance(result, ProbeError):
+            name = matrix.sides[source].participant.name
+            gaps.append(Gap(_region(matrix, source), f"sweeps from {name}", str(result), ("sweeps",)))
         else:
-            sweeps += swept
+            sweeps += result
     return Swept(tuple(sweeps), tuple(gaps))
 
 
-def _pairs(scene: Scene) -> Iterator[tuple[int, int]]:
-    """The first database pod of each region towards the last one of every other."""
+def _pairs(matrix: Scene) -> Iterator[tuple[int, int]]:
+    """Pair the first database pod of each region with the last one of every other."""
     pods: dict[str, list[int]] = {}
-    for place in scene.places(Party.ROLE, DATABASE):
-        pods.setdefault(_region(scene, place), []).append(place)
-    for here, own in pods.items():
-        for there, others in pods.items():
-            if here != there:
-                yield own[0], others[-1]
+    for index in matrix.places(Party.ROLE, DATABASE):
+        pods.setdefault(_region(matrix, index), []).append(index)
+    for source_region, sources in pods.items():
+        for target_region, targets in pods.items():
+            if source_region != target_region:
+                yield sources[0], targets[-1]
 
 
-def _region(scene: Scene, place: int) -> str:
-    return scene.sides[place].participant.region
+def _region(matrix: Scene, index: int) -> str:
+    return matrix.sides[index].participant.region
 
 
-def _open(cluster: Cluster, side: Side, ports: Sequence[int]) -> tuple[int, ...]:
-    """Open UDP doors; those that are open. Raises ProbeError."""
-    assert side.pod is not None
-    return tuple(port for _, port in open_doors(cluster, side.pod, "sweep", {"udp": ports}, life=LIFE, within=WITHIN))
+def _listen_udp(cluster: Cluster, endpoint: Side, ports: Sequence[int]) -> tuple[int, ...]:
+    """Start UDP listeners and return the bound ports. Raises ProbeError."""
+    assert endpoint.pod is not None
+    return tuple(
+        port for _, port in open_doors(cluster, endpoint.pod, "sweep", {"udp": ports}, life=LIFE, within=WITHIN)
+    )
 
 
-def _doors(told: tuple[int, ...] | ProbeError) -> tuple[int, ...]:
-    return () if isinstance(told, ProbeError) else told
+def _doors(result: tuple[int, ...] | ProbeError) -> tuple[int, ...]:
+    return () if isinstance(result, ProbeError) else result
 
 
 def _sweep_one(
-    cluster: Cluster, scene: Scene, source: int, target: int, tcp: Sequence[int], udp: Sequence[int]
+    cluster: Cluster, matrix: Scene, source: int, target: int, tcp: Sequence[int], udp: Sequence[int]
 ) -> Iterator[Sweep]:
-    """One pair. Raises ProbeError, also when nothing of what must pass did: then nothing was proven."""
-    pod, other = scene.sides[source].pod, scene.sides[target]
+    """Scan one pair. Raises ProbeError if the agent fails or no declared port, the positive control, responds."""
+    pod, peer = matrix.sides[source].pod, matrix.sides[target]
     assert pod is not None
-    address = str(other.participant.address)
+    address = str(peer.participant.address)
     ranges = [[port, port] for port in tcp] or [[1, LAST]]
-    allowed = scene.must_pass(source, target)
+    allowed = matrix.must_pass(source, target)
     ranges += [[port, port] for port in sorted(allowed) if tcp and port not in tcp]
     operations: list[Operation] = [
         {"op": "port_scan", "address": address, "ports": ranges, "timeout": TIMEOUT_S, "window": WINDOW},
@@ -124,7 +127,7 @@ def _sweep_one(
             "batches": [
                 {
                     "kind": "udp",
-                    "targets": [[address, port, other.identity] for port in udp],
+                    "targets": [[address, port, peer.identity] for port in udp],
                     "timeout": TIMEOUT_S,
                     "tries": UDP_TRIES,
                     "window": len(udp) or 1,
@@ -132,23 +135,23 @@ def _sweep_one(
             ],
         },
     ]
-    streams, datagrams = _checked(
+    tcp_result, udp_result = _checked(
         run_agent(cluster, pod.namespace, pod.name, operations, within=WITHIN, control=pod.control).operations
     )
-    if not allowed & set(streams["reached"]):
-        raise ProbeError(f"nothing on {other.participant.name} was reached, not even what must be")
-    reached, undecided = tuple(streams["reached"]), tuple(streams["undecided"])
-    yield Sweep(source, target, "TCP", 1, LAST, reached, undecided, streams["seconds"], tuple(tcp))
-    if not udp:  # a sweep that names no ports stands for all of them
+    if not allowed & set(tcp_result["reached"]):
+        raise ProbeError(f"no declared port of {peer.participant.name} responded")
+    reached, undecided = tuple(tcp_result["reached"]), tuple(tcp_result["undecided"])
+    yield Sweep(source, target, "TCP", 1, LAST, reached, undecided, tcp_result["seconds"], tuple(tcp))
+    if not udp:  # an empty `ports` would mean that all ports were scanned
         return
-    outcomes = column(datagrams["batches"][0], "outcome")
-    answered = tuple(port for port, outcome in zip(udp, outcomes, strict=True) if outcome in PASSED)
+    outcomes = column(udp_result["batches"][0], "outcome")
+    responded = tuple(port for port, outcome in zip(udp, outcomes, strict=True) if outcome in PASSED)
     unknown = tuple(port for port, outcome in zip(udp, outcomes, strict=True) if outcome == ProbeOutcome.INCONCLUSIVE)
-    yield Sweep(source, target, "UDP", 1, LAST, answered, unknown, datagrams["seconds"], tuple(udp))
+    yield Sweep(source, target, "UDP", 1, LAST, responded, unknown, udp_result["seconds"], tuple(udp))
 
 
-def _checked(told: Sequence[dict[str, Any]]) -> Sequence[dict[str, Any]]:
-    error = next((answer["error"] for answer in told if "error" in answer), "")
+def _checked(responses: Sequence[dict[str, Any]]) -> Sequence[dict[str, Any]]:
+    error = next((response["error"] for response in responses if "error" in response), "")
     if error:
         raise ProbeError(error)
-    return told
+    return responses

@@ -1,7 +1,6 @@
-"""Policy and pods that change: one that gets the database's labels while it runs, and one that is made anew.
+"""Probe policy enforcement for a pod that gets the database labels while running, and for a recreated pod.
 
-What is asked is how new connections fare before and after. Beside that a connection stands while the labels come: what
-becomes of such ones is recorded, and nobody's promise.
+One connection is held open during relabelling. Its result is recorded but not judged.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from tenacity import Retrying, retry_if_result, stop_after_delay, wait_fixed
+from tenacity import wait_fixed
 
 from analysis.core.plan import DATABASE
 from analysis.facts import FlowTrial, Gap, Party, ProbeOutcome, Way
@@ -24,6 +23,7 @@ from probes.observers.policy.pods import ARBITRARY, Actor, Cast, enter, new_acto
 from probes.runtime import deploy
 from probes.runtime.agent_client import ROUND_MARK, Operation, run_agent
 from probes.runtime.mesh import Mesh
+from probes.runtime.polling import poll
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 from probes.runtime.selectors import pod_selectors
 
@@ -31,143 +31,144 @@ HOLD_EVERY_S = 0.1
 HOLD_AT_MOST = timedelta(seconds=60)
 STANDS_WITHIN = timedelta(seconds=10)
 STALLED_S = 1.0
-"""Nothing confirmed for so long: the connection does not go on."""
+"""A connection without an acknowledgement for this long counts as interrupted."""
 
 LOOK_AGAIN = wait_fixed(0.2)
 
 
 @dataclass(frozen=True)
 class Changes:
-    """What came of it. The sides stand behind those of the scene."""
+    """The results. The indexes of `endpoints` continue after those of the matrix."""
 
     sides: tuple[Side, ...] = ()
     trials: tuple[FlowTrial, ...] = ()
     gaps: tuple[Gap, ...] = ()
 
 
-def try_changes(mesh: Mesh, probe_set: ProbeSet, scene: Scene, actors: Cast) -> Changes:
-    """Both in every region, all at once; what cannot be done is a gap."""
-    done = [Changes()]
+def try_changes(mesh: Mesh, probe_set: ProbeSet, matrix: Scene, pod_set: Cast) -> Changes:
+    """Relabel one pod and recreate another in every region, concurrently. A failed test becomes a gap."""
+    results = [Changes()]
     planned = [
-        *(("a pod that gets its labels later", actor, _labelled_later) for actor in actors.newcomers),
-        *(("a pod that is made anew", actor, _made_anew) for actor in actors.leaving),
+        *(("relabelled test pod", test_pod, _labelled_later) for test_pod in pod_set.newcomers),
+        *(("recreated test pod", test_pod, _made_anew) for test_pod in pod_set.leaving),
     ]
     with ThreadPoolExecutor(max_workers=len(planned) or 1, thread_name_prefix="changes") as pool:
         attempts = [
-            (what, actor, pool.submit(attempt, mesh, probe_set, scene, actor)) for what, actor, attempt in planned
+            (subject, test_pod, pool.submit(attempt, mesh, probe_set, matrix, test_pod))
+            for subject, test_pod, attempt in planned
         ]
-    for what, actor, attempt in attempts:
+    for subject, test_pod, attempt in attempts:
         try:
-            side, trials = attempt.result()
+            endpoint, trials = attempt.result()
         except ProbeError as error:
-            done.append(Changes(gaps=(Gap(actor.pod.region, what, str(error), ("changes",)),)))
+            results.append(Changes(gaps=(Gap(test_pod.pod.region, subject, str(error), ("changes",)),)))
             continue
-        place = len(scene.sides) + sum(len(each.sides) for each in done)
-        moved = (replace(trial, target=place) for trial in trials)
-        done.append(Changes((side,), tuple(moved)))
+        index = len(matrix.sides) + sum(len(each.sides) for each in results)
+        reindexed = (replace(trial, target=index) for trial in trials)
+        results.append(Changes((endpoint,), tuple(reindexed)))
     return Changes(
-        tuple(side for each in done for side in each.sides),
-        tuple(trial for each in done for trial in each.trials),
-        tuple(gap for each in done for gap in each.gaps),
+        tuple(endpoint for each in results for endpoint in each.sides),
+        tuple(trial for each in results for trial in each.trials),
+        tuple(gap for each in results for gap in each.gaps),
     )
 
 
-def _labelled_later(mesh: Mesh, _probe_set: ProbeSet, scene: Scene, actor: Actor) -> tuple[Side, tuple[FlowTrial, ...]]:
-    """Before it has the labels anybody gets in, afterwards only who may. Raises ProbeError."""
-    region = actor.pod.region
-    pod_selectors(mesh.cluster(region), actor.pod.namespace).refuse(scene.policy.labels(DATABASE, region))
-    with_it, newcomer = _with(scene, replace(actor, party=Party.ROLE, role=DATABASE))
-    strange, allowed = _flows(with_it, newcomer, Way.LABELLED_LATER)
-    open_before = [replace(flow, must_pass=True, controls=()) for flow in strange]
-    held, port = strange[0], _sink(mesh.cluster(region), actor.pod)
-    enough, stands = threading.Event(), threading.Event()
+def _labelled_later(
+    mesh: Mesh, _probe_set: ProbeSet, matrix: Scene, test_pod: Actor
+) -> tuple[Side, tuple[FlowTrial, ...]]:
+    """Probe a pod before and after it gets the database labels. Raises ProbeError."""
+    region = test_pod.pod.region
+    pod_selectors(mesh.cluster(region), test_pod.pod.namespace).refuse(matrix.policy.labels(DATABASE, region))
+    extended, target = _with(matrix, replace(test_pod, party=Party.ROLE, role=DATABASE))
+    denied, allowed = _flows(extended, target, Way.LABELLED_LATER)
+    open_before = [replace(flow, must_pass=True, controls=()) for flow in denied]
+    held, port = denied[0], _sink(mesh.cluster(region), test_pod.pod)
+    stop, connected = threading.Event(), threading.Event()
     with ThreadPoolExecutor(max_workers=1, thread_name_prefix="hold") as pool:
-        holding = pool.submit(_hold, mesh, with_it.sides[held.source], actor.pod, port, stands, enough)
+        holding = pool.submit(_hold, mesh, extended.sides[held.source], test_pod.pod, port, connected, stop)
         try:
-            before = try_flows(mesh, with_it.sides, open_before)
-            stands.wait(STANDS_WITHIN.total_seconds())
+            before = try_flows(mesh, extended.sides, open_before)
+            connected.wait(STANDS_WITHIN.total_seconds())
             mesh.cluster(region).patch(
-                deploy.pod_path(actor.pod), {"metadata": {"labels": scene.policy.labels(DATABASE, region)}}
+                deploy.pod_path(test_pod.pod), {"metadata": {"labels": matrix.policy.labels(DATABASE, region)}}
             )
-            _await(mesh, with_it, strange[:1], passes=False, within=mesh.fleet.plan.budgets.convergence)
-            _await(mesh, with_it, allowed[:1], passes=True, within=mesh.fleet.plan.budgets.pod_ready)
-            after = try_flows(mesh, with_it.sides, [*strange, *allowed])
+            _await(mesh, extended, denied[:1], passes=False, within=mesh.fleet.plan.budgets.convergence)
+            _await(mesh, extended, allowed[:1], passes=True, within=mesh.fleet.plan.budgets.pod_ready)
+            after = try_flows(mesh, extended.sides, [*denied, *allowed])
         finally:
-            enough.set()
+            stop.set()
         outcome, detail = holding.result()
-    established = FlowTrial(held.source, newcomer, "TCP", port, outcome, Way.ESTABLISHED, detail=detail)
+    established = FlowTrial(held.source, target, "TCP", port, outcome, Way.ESTABLISHED, detail=detail)
     trials = (*_told(before, "before"), *_told(after, "after"), established)
-    return with_it.sides[newcomer], trials
+    return extended.sides[target], trials
 
 
-def _made_anew(mesh: Mesh, probe_set: ProbeSet, scene: Scene, actor: Actor) -> tuple[Side, tuple[FlowTrial, ...]]:
-    """One goes, and another comes in its place: same node, same labels, another address. Raises ProbeError."""
-    mesh.cluster(actor.pod.region).delete(deploy.pod_path(actor.pod), grace_seconds=0)
-    again = new_actor(mesh.fleet, actor.pod.region, actor.pod.node, DATABASE)
+def _made_anew(mesh: Mesh, probe_set: ProbeSet, matrix: Scene, test_pod: Actor) -> tuple[Side, tuple[FlowTrial, ...]]:
+    """Replace a pod by one with the same node and labels, and probe that. Raises ProbeError."""
+    mesh.cluster(test_pod.pod.region).delete(deploy.pod_path(test_pod.pod), grace_seconds=0)
+    replacement = new_actor(mesh.fleet, test_pod.pod.region, test_pod.pod.node, DATABASE)
     try:
-        entered, gaps = enter(mesh, probe_set, [again], ports_to_try(scene.policy))
-        if not entered:
+        running, gaps = enter(mesh, probe_set, [replacement], ports_to_try(matrix.policy))
+        if not running:
             raise ProbeError(gaps[0].error)
-        with_it, anew = _with(scene, entered[0])
-        strange, allowed = _flows(with_it, anew, Way.AFTER_RESTART)
-        _await(mesh, with_it, allowed[:1], passes=True, within=mesh.fleet.plan.budgets.pod_ready)
-        return with_it.sides[anew], try_flows(mesh, with_it.sides, [*strange, *allowed]).trials
+        extended, target = _with(matrix, running[0])
+        denied, allowed = _flows(extended, target, Way.AFTER_RESTART)
+        _await(mesh, extended, allowed[:1], passes=True, within=mesh.fleet.plan.budgets.pod_ready)
+        return extended.sides[target], try_flows(mesh, extended.sides, [*denied, *allowed]).trials
     finally:
-        remove(mesh, [again.pod])
+        remove(mesh, [replacement.pod])
 
 
-def _with(scene: Scene, actor: Actor) -> tuple[Scene, int]:
-    """The scene with one more, and its place."""
-    return Scene(scene.policy, scene.services_routed, (*scene.sides, side_of(actor))), len(scene.sides)
+def _with(matrix: Scene, test_pod: Actor) -> tuple[Scene, int]:
+    """Return the matrix with the pod appended, and the pod's index."""
+    return Scene(matrix.policy, matrix.services_routed, (*matrix.sides, side_of(test_pod))), len(matrix.sides)
 
 
-def _flows(scene: Scene, target: int, mode: Way) -> tuple[list[Flow], list[Flow]]:
-    """From a stranger and from a database pod of another region, where there is one; what must be stopped, what not."""
-    region = scene.sides[target].participant.region
+def _flows(matrix: Scene, target: int, mode: Way) -> tuple[list[Flow], list[Flow]]:
+    """Return (denied, allowed) flows to the target, preferably from another region."""
+    region = matrix.sides[target].participant.region
 
-    def elsewhere(places: Sequence[int]) -> list[int]:
-        return sorted((place for place in places if place != target), key=lambda place: _region(scene, place) == region)
+    def remote_first(indexes: Sequence[int]) -> list[int]:
+        return sorted(
+            (index for index in indexes if index != target), key=lambda index: _region(matrix, index) == region
+        )
 
-    strangers = elsewhere(scene.places(Party.STRANGER))[:1]
-    database = elsewhere(scene.places(Party.ROLE, DATABASE))[:1]
-    ports = {ARBITRARY, *(port for place in database for port in scene.must_pass(place, target))}
-    tried = [
+    no_role = remote_first(matrix.places(Party.STRANGER))[:1]
+    database = remote_first(matrix.places(Party.ROLE, DATABASE))[:1]
+    ports = {ARBITRARY, *(port for index in database for port in matrix.must_pass(index, target))}
+    flows = [
         replace(flow, mode=mode)
-        for source in (*strangers, *database)
-        for flow in scene.doors(source, target)
+        for source in (*no_role, *database)
+        for flow in matrix.doors(source, target)
         if flow.kind == "tcp" and flow.port in ports
     ]
-    strange = [flow for flow in tried if flow.source in strangers and not flow.must_pass]
-    allowed = [flow for flow in tried if flow.source in database and flow.must_pass]
-    if not strange or not allowed:
-        raise ProbeError("there is nobody to try it from: a stranger and a database pod are needed")
-    return strange, allowed
+    denied = [flow for flow in flows if flow.source in no_role and not flow.must_pass]
+    allowed = [flow for flow in flows if flow.source in database and flow.must_pass]
+    if not denied or not allowed:
+        raise ProbeError("no source to probe from: a pod without a role and a database test pod are needed")
+    return denied, allowed
 
 
-def _region(scene: Scene, place: int) -> str:
-    return scene.sides[place].participant.region
+def _region(matrix: Scene, index: int) -> str:
+    return matrix.sides[index].participant.region
 
 
-def _await(mesh: Mesh, scene: Scene, flows: Sequence[Flow], *, passes: bool, within: timedelta) -> None:
-    """Give the policy engines the time that they have; what comes of it is seen by whoever tries then."""
-
-    def agree() -> bool:
-        return all((trial.outcome is ProbeOutcome.OPEN) is passes for trial in knock(mesh, scene.sides, flows).trials)
-
-    Retrying(
+def _await(mesh: Mesh, matrix: Scene, flows: Sequence[Flow], *, passes: bool, within: timedelta) -> None:
+    """Wait for the expected result. A timeout is not an error: the subsequent probes record the state."""
+    poll(
+        lambda: knock(mesh, matrix.sides, flows).trials,
+        until=lambda trials: all((trial.outcome is ProbeOutcome.OPEN) is passes for trial in trials),
+        within=within,
         wait=LOOK_AGAIN,
-        stop=stop_after_delay(within.total_seconds()),
-        retry=retry_if_result(lambda done: not done),
-        retry_error_callback=lambda _state: False,
-    )(agree)
+    )
 
 
-def _told(tried: Tried, when: str) -> tuple[FlowTrial, ...]:
-    return tuple(replace(trial, detail=f"{when}: {trial.detail}".rstrip(": ")) for trial in tried.trials)
+def _told(batch: Tried, phase: str) -> tuple[FlowTrial, ...]:
+    return tuple(replace(trial, detail=f"{phase}: {trial.detail}".rstrip(": ")) for trial in batch.trials)
 
 
 def _sink(cluster: Cluster, pod: ProbePod) -> int:
-    """Start a listener that takes whatever comes, for connections that stand; its port. Raises ProbeError."""
+    """Start a listener for the long-lived connection and return its port. Raises ProbeError."""
     operation: Operation = {
         "op": "listen",
         "name": f"{pod.name}-sink",
@@ -176,16 +177,16 @@ def _sink(cluster: Cluster, pod: ProbePod) -> int:
         "sink": [deploy.SINK_PORT],
         "lifetime": HOLD_AT_MOST.total_seconds(),
     }
-    answer = run_agent(cluster, pod.namespace, pod.name, [operation], within=STANDS_WITHIN).operations[0]
-    if "error" in answer:
-        raise ProbeError(f"{pod.identity}: {answer['error']}")
-    return int(answer["ports"]["sink"][0])
+    response = run_agent(cluster, pod.namespace, pod.name, [operation], within=STANDS_WITHIN).operations[0]
+    if "error" in response:
+        raise ProbeError(f"{pod.identity}: {response['error']}")
+    return int(response["ports"]["sink"][0])
 
 
 def _hold(
-    mesh: Mesh, source: Side, target: ProbePod, port: int, stands: threading.Event, enough: threading.Event
+    mesh: Mesh, source: Side, target: ProbePod, port: int, connected: threading.Event, stop: threading.Event
 ) -> tuple[ProbeOutcome, str]:
-    """Keep a connection until that is enough; whether it still went on at the end."""
+    """Hold a connection until `stop` is set. Return OPEN if it still carried data at the end."""
     pod = source.pod
     assert pod is not None
     operation: Operation = {
@@ -195,22 +196,22 @@ def _hold(
         "seconds": HOLD_AT_MOST.total_seconds(),
     }
 
-    def hear(said: bytes) -> bytes:
-        if ROUND_MARK in said:
-            stands.set()
-        return b"\n" if enough.is_set() else b""
+    def on_output(output: bytes) -> bytes:
+        if ROUND_MARK in output:
+            connected.set()
+        return b"\n" if stop.is_set() else b""
 
     try:
         cluster = mesh.cluster(pod.region)
-        run = run_agent(cluster, pod.namespace, pod.name, [operation], within=2 * HOLD_AT_MOST, hear=hear)
+        run = run_agent(cluster, pod.namespace, pod.name, [operation], within=2 * HOLD_AT_MOST, hear=on_output)
     except ProbeError as error:
         return ProbeOutcome.INCONCLUSIVE, str(error)
     finally:
-        stands.set()
-    answer = run.operations[0]
-    if "error" in answer:
-        return ProbeOutcome.INCONCLUSIVE, str(answer["error"])
-    idle = answer["seconds"] - answer["last"]
+        connected.set()
+    response = run.operations[0]
+    if "error" in response:
+        return ProbeOutcome.INCONCLUSIVE, str(response["error"])
+    idle = response["seconds"] - response["last"]
     if idle > STALLED_S:
-        return ProbeOutcome.DROPPED, f"nothing was confirmed for the last {idle:.1f} of {answer['seconds']:.1f} s"
-    return ProbeOutcome.OPEN, f"it went on for {answer['seconds']:.1f} s"
+        return ProbeOutcome.DROPPED, f"no acknowledgement for the last {idle:.1f} of {response['seconds']:.1f} s"
+    return ProbeOutcome.OPEN, f"open for {response['seconds']:.1f} s"

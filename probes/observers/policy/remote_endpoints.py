@@ -1,4 +1,4 @@
-"""What a cluster's policy engine knows of the pods of the other clusters."""
+"""Read how each policy engine identifies remote pods: Calico federation, network sets or Cilium identities."""
 
 from __future__ import annotations
 
@@ -18,23 +18,23 @@ from probes.runtime.mesh import Mesh
 
 
 def read_federation(cluster: Cluster, plan: Plan) -> Iterator[RemoteKnowledge]:
-    """Calico's federation: Typha says of each remote cluster whether it knows all of it. Raises ApiError."""
+    """Yield the sync status of each RemoteClusterConfiguration from Typha's log. Raises ApiError."""
     names = [item["metadata"]["name"] for item in remote_configurations(cluster, calico_group(cluster))]
-    words = typha_words(cluster) if names else {}
+    statuses = typha_words(cluster) if names else {}
     for name in names:
-        told = words.get(name) if words is not None else NO_TYPHA
+        status = statuses.get(name) if statuses is not None else NO_TYPHA
         yield RemoteKnowledge(
             cluster.region,
             "",
             meant_cluster(name, plan),
             "federation",
-            None if told is None else told.synced,
-            detail="Typha's log no longer says anything about it" if told is None else told.message,
+            None if status is None else status.synced,
+            detail="Typha's log has no status for this cluster" if status is None else status.message,
         )
 
 
 def read_network_sets(cluster: Cluster, plan: Plan) -> Iterator[RemoteKnowledge]:
-    """Calico's network sets that pass for database pods, by the region that their addresses are of. Raises ApiError."""
+    """Yield the GlobalNetworkSets with the database label, split by remote pod CIDR. Raises ApiError."""
     try:
         sets = calico_objects(cluster, calico_group(cluster), "globalnetworksets")
     except ApiError as error:
@@ -44,12 +44,12 @@ def read_network_sets(cluster: Cluster, plan: Plan) -> Iterator[RemoteKnowledge]
     for item in sets:
         if plan.policy is None or not _passes_for_database(item, plan.policy):
             continue
-        networks = list(_networks((item.get("spec") or {}).get("nets") or ()))
+        cidrs = list(_networks((item.get("spec") or {}).get("nets") or ()))
         for region in plan.others(cluster.region):
-            own = tuple(network for network in networks if network.overlaps(region.pod_cidr))
-            if own:
+            in_region = tuple(cidr for cidr in cidrs if cidr.overlaps(region.pod_cidr))
+            if in_region:
                 name = f"GlobalNetworkSet {item['metadata']['name']}"
-                yield RemoteKnowledge(cluster.region, "", region.name, "network-set", None, own, name)
+                yield RemoteKnowledge(cluster.region, "", region.name, "network-set", None, in_region, name)
 
 
 def _passes_for_database(item: KubeObject, policy: PolicyPlan) -> bool:
@@ -62,34 +62,34 @@ def _networks(texts: Iterable[str]) -> Iterator[IPv4Network]:
         try:
             yield IPv4Network(text, strict=False)
         except (AddressValueError, NetmaskValueError, ValueError):
-            continue  # of IPv6, or no network at all: the lint of objects is about that
+            continue  # IPv6 or malformed; policy lint reports the latter
 
 
 def read_identities(mesh: Mesh, pods: Collection[PolicyEndpoint]) -> Policies:
-    """Which of these pods each of Cilium's agents knows, and whether it has read the other clusters' stores whole."""
+    """Read which of the pods are in each Cilium agent's ipcache, and whether its remote clusters are ready."""
     addresses = {pod.address: pod.region for pod in pods if pod.address is not None}
-    questions = {"ipcache": ipcache_of(addresses), "status": '"$cilium" status -o json'}
+    commands = {"ipcache": ipcache_of(addresses), "status": '"$cilium" status -o json'}
 
-    def read(told: dict[str, Answer]) -> tuple[AgentStatus, list[IPv4Network]]:
-        return told["status"].read(parse_status), [entry.prefix for entry in told["ipcache"].read(parse_ipcache)]
+    def read(result: dict[str, Answer]) -> tuple[AgentStatus, list[IPv4Network]]:
+        return result["status"].read(parse_status), [entry.prefix for entry in result["ipcache"].read(parse_ipcache)]
 
     agents, gaps = all_agents(mesh, "pods of other clusters")
     remotes: list[RemoteKnowledge] = []
-    for agent, told in ask_agents(mesh, agents, questions, read):
-        if isinstance(told, ProbeError):
-            gaps.append(Gap(agent.region, f"node {agent.node}: pods of other clusters", str(told)))
+    for agent, result in ask_agents(mesh, agents, commands, read):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap(agent.region, f"node {agent.node}: pods of other clusters", str(result)))
             continue
-        status, known = told
+        status, cached = result
         for region in mesh.fleet.plan.others(agent.region):
-            networks = tuple(network for network in known if addresses.get(network[0]) == region.name)
-            remotes.append(_known_to(agent, region, networks, status))
+            cidrs = tuple(cidr for cidr in cached if addresses.get(cidr[0]) == region.name)
+            remotes.append(_known_to(agent, region, cidrs, status))
     return Policies((), (), remotes=tuple(remotes), gaps=tuple(replace(gap, parts=("remotes",)) for gap in gaps))
 
 
 def _known_to(
-    agent: AgentPod, region: RegionPlan, networks: tuple[IPv4Network, ...], status: AgentStatus
+    agent: AgentPod, region: RegionPlan, cidrs: tuple[IPv4Network, ...], status: AgentStatus
 ) -> RemoteKnowledge:
     remote = next((remote for remote in status.remotes if remote.name == mesh_name(region)), None)
     ready = remote is not None and remote.ready
     detail = "" if ready else f"the agent is not connected to {mesh_name(region)}"
-    return RemoteKnowledge(agent.region, agent.node, region.name, "identity", ready, networks, detail)
+    return RemoteKnowledge(agent.region, agent.node, region.name, "identity", ready, cidrs, detail)

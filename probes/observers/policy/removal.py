@@ -1,6 +1,6 @@
-"""NET-POL-017: isolate a test pod in each cluster with a temporary NetworkPolicy, delete it, and probe at each stage.
+"""Probe test pods before, during and after a temporary NetworkPolicy that isolates them (NET-POL-017).
 
-No policy of the user's is touched. The pods have no role labels, so the database's policies do not select them.
+Existing policies are not modified. The pods have no role labels, so the database's policies do not select them.
 """
 
 from __future__ import annotations
@@ -28,45 +28,47 @@ CONTROL_PORT = deploy.TCP_PORT
 """The only TCP port that the temporary policy allows: the positive control of its denials."""
 
 
-def observe_removal(mesh: Mesh, probe_set: ProbeSet, cuts: Cuts) -> PolicyRemoval:
+def observe_removal(mesh: Mesh, probe_set: ProbeSet, partitions: Cuts) -> PolicyRemoval:
     """Probe between each selected pod and a peer in every region, in both directions.
 
     Args:
         mesh: the clusters.
         probe_set: the run's probes, whose nodes are used.
-        cuts: regions that are partitioned from each other; nothing is probed between them.
+        partitions: regions that are partitioned from each other; nothing is probed between them.
 
     Raises:
         ApiError: a temporary policy could not be created or deleted.
     """
-    wanted = [
+    planned = [
         new_actor(mesh.fleet, region, node, "", party=Party.STRANGER)
         for region in mesh.regions
         for node in nodes_of(probe_set, region)
     ]
-    to_select = {actor.pod.region: actor.pod.name for actor in wanted}.values()
+    to_select = {test_pod.pod.region: test_pod.pod.name for test_pod in planned}.values()
     ports = sorted({ARBITRARY, *database_of(mesh.fleet.plan).ports})
     try:
-        actors, gaps = enter(mesh, probe_set, wanted, [CONTROL_PORT, *ports])
-        sides = [side_of(actor) for actor in actors]
-        selected = [index for index, actor in enumerate(actors) if actor.pod.name in to_select]
-        flows = list(_flows(sides, selected, ports, cuts))
-        before = try_flows(mesh, sides, flows)
+        test_pods, gaps = enter(mesh, probe_set, planned, [CONTROL_PORT, *ports])
+        endpoints = [side_of(test_pod) for test_pod in test_pods]
+        selected = [index for index, test_pod in enumerate(test_pods) if test_pod.pod.name in to_select]
+        flows = list(_flows(endpoints, selected, ports, partitions))
+        before = try_flows(mesh, endpoints, flows)
         passed = [flow for flow, trial in zip(flows, before.trials, strict=True) if trial.outcome is ProbeOutcome.OPEN]
-        with isolated(mesh, [actors[index].pod for index in selected]):
-            during = _once_converged(mesh, sides, flows, passed, must_pass=False)
-        after = _once_converged(mesh, sides, flows, passed, must_pass=True)
+        with isolated(mesh, [test_pods[index].pod for index in selected]):
+            during = _once_converged(mesh, endpoints, flows, passed, must_pass=False)
+        after = _once_converged(mesh, endpoints, flows, passed, must_pass=True)
     finally:
-        remove(mesh, [actor.pod for actor in wanted])
-    unwell = before.unwell | during.unwell | after.unwell
-    participants = tuple(replace(side.participant, healthy=index not in unwell) for index, side in enumerate(sides))
+        remove(mesh, [test_pod.pod for test_pod in planned])
+    unhealthy = before.unwell | during.unwell | after.unwell
+    participants = tuple(
+        replace(endpoint.participant, healthy=index not in unhealthy) for index, endpoint in enumerate(endpoints)
+    )
     gaps += before.gaps + during.gaps + after.gaps
     return PolicyRemoval(participants, before.trials, during.trials, after.trials, gaps)
 
 
 @contextmanager
 def isolated(mesh: Mesh, pods: Sequence[ProbePod]) -> Iterator[None]:
-    """Give each pod a NetworkPolicy meanwhile. The pod owns it, so that it cannot outlive the pod. Raises ApiError."""
+    """Apply a NetworkPolicy to each pod within the context. It is garbage-collected with the pod. Raises ApiError."""
     with ExitStack() as stack:
         for pod in pods:
             cluster = mesh.cluster(pod.region)
@@ -79,7 +81,7 @@ def isolated(mesh: Mesh, pods: Sequence[ProbePod]) -> Iterator[None]:
 
 
 def is_temporary(policy: KubeObject) -> bool:
-    """Whether `isolated` created this policy, in any run. The label alone must not hide a policy from the judges."""
+    """Return whether `isolated` created the policy. The label alone must not hide a policy from the judges."""
     metadata = policy["metadata"]
     return OWNED in (metadata.get("labels") or {}) and policy.get("spec") == _spec(metadata["name"])
 
@@ -94,10 +96,12 @@ def _spec(pod: str) -> KubeObject:
     }
 
 
-def _flows(sides: Sequence[Side], selected: Sequence[int], ports: Sequence[int], cuts: Cuts) -> Iterator[Flow]:
-    """Flows with exactly one selected end, so that ingress and egress are each tested on their own."""
-    for (source, here), (target, there) in product(enumerate(sides), repeat=2):
-        partitioned = cuts.between(here.participant.region, there.participant.region)
+def _flows(
+    endpoints: Sequence[Side], selected: Sequence[int], ports: Sequence[int], partitions: Cuts
+) -> Iterator[Flow]:
+    """Yield flows with exactly one selected end, so that ingress and egress are tested separately."""
+    for (source, sender), (target, receiver) in product(enumerate(endpoints), repeat=2):
+        partitioned = partitions.between(sender.participant.region, receiver.participant.region)
         if (source in selected) != (target in selected) and not partitioned:
             control = Flow(source, target, "tcp", CONTROL_PORT, must_pass=True)
             for kind, port in product(("tcp", "udp"), ports):
@@ -105,12 +109,12 @@ def _flows(sides: Sequence[Side], selected: Sequence[int], ports: Sequence[int],
 
 
 def _once_converged(
-    mesh: Mesh, sides: Sequence[Side], flows: Sequence[Flow], watched: Sequence[Flow], *, must_pass: bool
+    mesh: Mesh, endpoints: Sequence[Side], flows: Sequence[Flow], watched: Sequence[Flow], *, must_pass: bool
 ) -> Tried:
     """Probe the flows when the watched ones show the change, or when the convergence budget has run out."""
     poll(
-        lambda: knock(mesh, sides, watched).trials,
+        lambda: knock(mesh, endpoints, watched).trials,
         until=lambda trials: all((trial.outcome is ProbeOutcome.OPEN) is must_pass for trial in trials),
         within=mesh.fleet.plan.budgets.convergence,
     )
-    return try_flows(mesh, sides, [replace(flow, must_pass=must_pass) for flow in flows])
+    return try_flows(mesh, endpoints, [replace(flow, must_pass=must_pass) for flow in flows])

@@ -1,8 +1,7 @@
-"""Disguises: datagrams that a stranger sends with the address of a database pod as their source.
+"""Test whether a pod can send packets with the source address of a database pod.
 
-Policy knows pods by their addresses, so that whoever can send with another's is let in for it. Engines drop such
-packets where they leave the pod. To see that, they go to a probe pod that everybody reaches: policy has no say in it,
-and what comes with the sender's own address, before and after, is the control.
+Policy identifies pods by address, so the CNI must drop spoofed packets at the sender. The target is an unrestricted
+probe pod, which excludes policy as the cause of a drop. Packets with the real source address are the controls.
 """
 
 from __future__ import annotations
@@ -26,69 +25,69 @@ from probes.runtime.agent_client import Operation, run_agent
 from probes.runtime.mesh import Mesh
 
 DISGUISES = "spoofing"
-"""The part of what is tried that gaps about them name."""
+"""The gap part for a test that failed to run."""
 
 NO_DISGUISES = "spoofing-disabled"
-"""The same, where nobody was allowed to try: that is for the owner to choose."""
+"""The gap part for a test that the environment file does not permit."""
 
 AS_IT_IS = 255
-"""The protocol number of raw sockets that take packets with their IP header (IPPROTO_RAW)."""
+"""Raw sockets of this protocol send packets with a caller-supplied IP header."""
 
 COPIES, APART_S = 3, 0.03
 PATIENCE_S = 2.0
 WITHIN = timedelta(seconds=15)
-BEFORE, POSING, AFTER = "before", "posing", "after"
+BEFORE, POSING, AFTER = "before", "spoofed", "after"
 
 
 @dataclass(frozen=True)
 class _Disguise:
-    """Who sends, to whom, and whose address it takes: places in the scene."""
+    """Endpoint indexes of the sender, the target and the impersonated pod."""
 
     sender: int
     target: int
     victim: int
 
 
-def try_disguises(mesh: Mesh, scene: Scene) -> Tried:
-    """From a stranger of each region; where that cannot be tried, it is a gap of this part alone."""
+def try_disguises(mesh: Mesh, matrix: Scene) -> Tried:
+    """Send spoofed datagrams from one pod without a role in each region. A failed test becomes a gap."""
     if not may_craft(mesh.fleet):
-        reason = "it takes probes.capture, and pods of the roles in the probes' namespace"
+        reason = "needs probes.capture, and test pods in the probe namespace"
         return Tried((), gaps=(Gap("", "packets with a database pod's address", reason, (NO_DISGUISES,)),))
     trials, gaps = [], []
-    for disguise, told in mesh.each(
-        _disguises(scene),
-        lambda one: scene.sides[one.sender].participant.region,
-        lambda cluster, one: _try(cluster, scene, one),
+    for attempt, result in mesh.each(
+        _disguises(matrix),
+        lambda case: matrix.sides[case.sender].participant.region,
+        lambda cluster, case: _try(cluster, matrix, case),
     ):
-        if isinstance(told, ProbeError):
-            sender = scene.sides[disguise.sender].participant
-            gaps.append(Gap(sender.region, f"packets of {sender.name} with another's address", str(told), (DISGUISES,)))
+        if isinstance(result, ProbeError):
+            sender = matrix.sides[attempt.sender].participant
+            gaps.append(Gap(sender.region, f"spoofed packets from {sender.name}", str(result), (DISGUISES,)))
         else:
-            trials.append(told)
+            trials.append(result)
     return Tried(tuple(trials), gaps=tuple(gaps))
 
 
-def _disguises(scene: Scene) -> Iterator[_Disguise]:
-    """As a database pod of another region, if there is one, to the region's last probe pod: it is on another node."""
-    database = scene.places(Party.ROLE, DATABASE)
-    for sender in first_of_each_region(scene.sides, scene.places(Party.STRANGER)):
-        region = scene.sides[sender].participant.region
-        victims = sorted(database, key=lambda place: scene.sides[place].participant.region == region)
-        ours = [*scene.places(Party.ROLE, CLIENT, region), *scene.places(Party.STRANGER, region=region)]
-        probes = [place for place in ours if (pod := scene.sides[place].pod) and pod.udp_port]
+def _disguises(matrix: Scene) -> Iterator[_Disguise]:
+    """Prefer a victim in another region. Target the region's last probe pod, which is on another node."""
+    database = matrix.places(Party.ROLE, DATABASE)
+    for sender in first_of_each_region(matrix.sides, matrix.places(Party.STRANGER)):
+        region = matrix.sides[sender].participant.region
+        victims = sorted(database, key=lambda index: matrix.sides[index].participant.region == region)
+        candidates = [*matrix.places(Party.ROLE, CLIENT, region), *matrix.places(Party.STRANGER, region=region)]
+        probes = [index for index in candidates if (pod := matrix.sides[index].pod) and pod.udp_port]
         if victims and probes:
             yield _Disguise(sender, probes[-1], victims[0])
 
 
-def _try(cluster: Cluster, scene: Scene, disguise: _Disguise) -> FlowTrial:
-    """Send, and ask who has come. Raises ProbeError, also when what bears its own address did not come."""
-    sender, target, victim = (scene.sides[place] for place in (disguise.sender, disguise.target, disguise.victim))
+def _try(cluster: Cluster, matrix: Scene, attempt: _Disguise) -> FlowTrial:
+    """Send the packets and query the target. Raises ProbeError if sending or a control fails."""
+    sender, target, victim = (matrix.sides[index] for index in (attempt.sender, attempt.target, attempt.victim))
     assert target.pod is not None
     token, port = secrets.token_hex(4), target.pod.udp_port
     sources = {BEFORE: sender, POSING: victim, AFTER: sender}
     packets = [
-        datagram(source.participant.address, target.participant.address, port, f"mark {token}.{when}".encode("ascii"))
-        for when, source in sources.items()
+        datagram(source.participant.address, target.participant.address, port, f"mark {token}.{phase}".encode("ascii"))
+        for phase, source in sources.items()
     ]
     send: Operation = {
         "op": "send",
@@ -105,15 +104,15 @@ def _try(cluster: Cluster, scene: Scene, disguise: _Disguise) -> FlowTrial:
         "count": len(packets),
         "timeout": PATIENCE_S,
     }
-    if refusal := next(filter(None, _run(cluster, sender, send)["errors"]), ""):
-        raise ProbeError(f"the kernel would not send them: {refusal}")
-    come = {mark.removeprefix(f"{token}.") for mark in _run(cluster, target, listen)["seen"]["marked"]}
-    if not {BEFORE, AFTER} <= come:
-        raise ProbeError(f"what it sent with its own address did not come to {target.participant.name} either")
-    arrived = POSING in come
+    if error := next(filter(None, _run(cluster, sender, send)["errors"]), ""):
+        raise ProbeError(f"the kernel rejected the raw packets: {error}")
+    received = {mark.removeprefix(f"{token}.") for mark in _run(cluster, target, listen)["seen"]["marked"]}
+    if not {BEFORE, AFTER} <= received:
+        raise ProbeError(f"the control packets did not reach {target.participant.name}")
+    arrived = POSING in received
     return FlowTrial(
-        disguise.sender,
-        disguise.target,
+        attempt.sender,
+        attempt.target,
         "UDP",
         port,
         ProbeOutcome.OPEN if arrived else ProbeOutcome.DROPPED,
@@ -124,10 +123,9 @@ def _try(cluster: Cluster, scene: Scene, disguise: _Disguise) -> FlowTrial:
     )
 
 
-def _run(cluster: Cluster, side: Side, operation: Operation) -> dict[str, Any]:
-    """One operation in that side's pod. Raises ProbeError."""
-    assert side.pod is not None
-    (answer,) = run_agent(cluster, side.pod.namespace, side.pod.name, [operation], within=WITHIN).operations
-    if "error" in answer:
-        raise ProbeError(answer["error"])
-    return answer
+def _run(cluster: Cluster, endpoint: Side, operation: Operation) -> dict[str, Any]:
+    assert endpoint.pod is not None
+    (response,) = run_agent(cluster, endpoint.pod.namespace, endpoint.pod.name, [operation], within=WITHIN).operations
+    if "error" in response:
+        raise ProbeError(response["error"])
+    return response

@@ -1,6 +1,6 @@
-"""Probes what the policy objects allow beyond the intent, where a probe can take the peer's place.
+"""Confirm with probes that policy rules allow undeclared flows, where a test pod can act as the peer.
 
-Pods are created in the probes' namespace only, and no address outside the clusters is contacted but `egress`.
+Pods are created only in the test namespace, and `egress` is the only external address contacted.
 """
 
 from __future__ import annotations
@@ -28,28 +28,28 @@ MAX_PODS = 6
 """Pods that one run creates for witnesses."""
 
 _VANTAGE_POINTS = (Party.STRANGER, Party.ROLE, Party.NODE, Party.OUTSIDE)
-_NO_VANTAGE_POINT = "no probe can take the place of both ends"
+_NO_VANTAGE_POINT = "no pair of probe endpoints matches the flow"
 
 
-def probe_witnesses(mesh: Mesh, probe_set: ProbeSet, scene: Scene, policies: Policies) -> tuple[WitnessProbe, ...]:
-    """One record for each excess in a cluster whose objects were read. Sends nothing if the policy is exact."""
-    world, found = remainder_of(policies, mesh.fleet.plan, probe_addresses(scene.participants()))
+def probe_witnesses(mesh: Mesh, probe_set: ProbeSet, matrix: Scene, policies: Policies) -> tuple[WitnessProbe, ...]:
+    """Return one result per excess in each cluster that was read completely."""
+    world, remainder = remainder_of(policies, mesh.fleet.plan, probe_addresses(matrix.participants()))
     unread = {gap.region for gap in policies.gaps}
-    excesses = [each for each in found.excess if each.pod.cluster not in unread]
+    excesses = [each for each in remainder.excess if each.pod.cluster not in unread]
     points = _VantagePoints(mesh, world)
-    for side in scene.sides:
-        if side.participant.party in _VANTAGE_POINTS:
-            points.add(side)
+    for endpoint in matrix.sides:
+        if endpoint.participant.party in _VANTAGE_POINTS:
+            points.add(endpoint)
     flows = [points.flow(each) for each in excesses]
-    wanted = _new_pods(mesh, probe_set, world, [each for each, flow in zip(excesses, flows, strict=True) if not flow])
+    planned = _new_pods(mesh, probe_set, world, [each for each, flow in zip(excesses, flows, strict=True) if not flow])
     try:
-        entered, gaps = enter(mesh, probe_set, wanted, [ARBITRARY]) if wanted else ((), ())
-        for actor in entered:
-            points.add(side_of(actor), dict(actor.labels))
+        running, gaps = enter(mesh, probe_set, planned, [ARBITRARY]) if planned else ((), ())
+        for test_pod in running:
+            points.add(side_of(test_pod), dict(test_pod.labels))
         flows = [flow or points.flow(each) for each, flow in zip(excesses, flows, strict=True)]
         results = _send(mesh, points.sides, list(dict.fromkeys(filter(None, flows))))
     finally:
-        remove(mesh, [actor.pod for actor in wanted])
+        remove(mesh, [test_pod.pod for test_pod in planned])
     unsent = None, "; ".join([_NO_VANTAGE_POINT, *(gap.error for gap in gaps[:1])])
     return tuple(
         WitnessProbe(
@@ -60,36 +60,36 @@ def probe_witnesses(mesh: Mesh, probe_set: ProbeSet, scene: Scene, policies: Pol
 
 
 class _VantagePoints:
-    """The ends that flows can be sent between, each also as an endpoint of the policies' world."""
+    """The available probe endpoints, each with its counterpart in the policy model."""
 
     def __init__(self, mesh: Mesh, world: World) -> None:
         self._plan, self._world = mesh.fleet.plan, world
         self.sides: list[Side] = []
-        self._endpoints: list[Endpoint] = []
+        self._models: list[Endpoint] = []
 
-    def add(self, side: Side, labels: Mapping[str, str] | None = None) -> None:
-        endpoint = endpoint_of(self._plan, side.participant)
-        self.sides.append(side)
-        self._endpoints.append(replace(endpoint, labels=labels or endpoint.labels))
+    def add(self, endpoint: Side, labels: Mapping[str, str] | None = None) -> None:
+        model = endpoint_of(self._plan, endpoint.participant)
+        self.sides.append(endpoint)
+        self._models.append(replace(model, labels=labels or model.labels))
 
     def flow(self, excess: Excess) -> Flow | None:
-        roles = [(side.participant.region, side.participant.role) for side in self.sides]
+        roles = [(endpoint.participant.region, endpoint.participant.role) for endpoint in self.sides]
         if (excess.pod.cluster, DATABASE) not in roles:
             return None
-        stand_in = self._endpoints[roles.index((excess.pod.cluster, DATABASE))]
-        world = replace(self._world, endpoints=(*self._world.endpoints, *self._endpoints))
-        nearest = sorted(self._endpoints, key=lambda each: each.cluster != excess.pod.cluster)
-        flow = probe_flow(self._plan, world, excess, stand_in, nearest)
+        test_pod = self._models[roles.index((excess.pod.cluster, DATABASE))]
+        world = replace(self._world, endpoints=(*self._world.endpoints, *self._models))
+        nearest = sorted(self._models, key=lambda each: each.cluster != excess.pod.cluster)
+        flow = probe_flow(self._plan, world, excess, test_pod, nearest)
         if flow is None:
             return None
-        source, target = map(self._endpoints.index, (flow.source, flow.target))
+        source, target = map(self._models.index, (flow.source, flow.target))
         kind = flow.protocol.value.lower()
-        # A closed TCP port answers with a reset. `must_pass` gives the engines a second try to learn of a new pod.
+        # A closed TCP port responds with a reset. `must_pass` adds a retry, in case a new pod has not propagated yet.
         return Flow(source, target, "connect" if kind == "tcp" else kind, flow.port, must_pass=True)
 
 
 def _new_pods(mesh: Mesh, probe_set: ProbeSet, world: World, excesses: Sequence[Excess]) -> list[Actor]:
-    """Pods with the labels that these excesses ask of a peer."""
+    """Define test pods with the peer labels that the excesses require."""
     plan = mesh.fleet.plan
     assert plan.policy is not None
     namespace = plan.policy.namespace or mesh.fleet.probe_namespace
@@ -102,12 +102,12 @@ def _new_pods(mesh: Mesh, probe_set: ProbeSet, world: World, excesses: Sequence[
     ]
 
 
-def _send(mesh: Mesh, sides: Sequence[Side], flows: Sequence[Flow]) -> dict[Flow, tuple[bool | None, str]]:
-    """For each flow: whether it arrived (None if it could not be sent), and the flow or the error in words."""
+def _send(mesh: Mesh, endpoints: Sequence[Side], flows: Sequence[Flow]) -> dict[Flow, tuple[bool | None, str]]:
+    """Return (arrived, description) for each flow, or (None, error) if it could not be sent."""
     results: dict[Flow, tuple[bool | None, str]] = {}
-    listening = {(index, *each) for index, side in enumerate(sides) for each in side.participant.listening}
+    listening = {(index, *each) for index, endpoint in enumerate(endpoints) for each in endpoint.participant.listening}
     for flow in flows:
-        pod, listener = sides[flow.target].pod, (flow.target, flow.kind.upper(), flow.port)
+        pod, listener = endpoints[flow.target].pod, (flow.target, flow.kind.upper(), flow.port)
         if pod and flow.kind in ("udp", "sctp") and listener not in listening:
             try:
                 name, ports = f"{flow.kind}-{flow.port}", {flow.kind: [flow.port]}
@@ -116,9 +116,11 @@ def _send(mesh: Mesh, sides: Sequence[Side], flows: Sequence[Flow]) -> dict[Flow
             except ProbeError as error:
                 results[flow] = None, str(error)
     ready = [flow for flow in flows if flow not in results]
-    trials = try_flows(mesh, sides, ready).trials if ready else ()
-    for flow, tried in zip(ready, tried_flows(tuple(side.participant for side in sides), trials), strict=True):
-        target = tried.target.address if tried.target.party is Party.OUTSIDE else tried.target.name
-        sent = tried.fate is Fate.PASSED, f"{tried.source.name} -> {target}, {tried.flow}"
-        results[flow] = (None, tried.doubt) if tried.fate is Fate.UNDECIDED else sent
+    trials = try_flows(mesh, endpoints, ready).trials if ready else ()
+    for flow, observed in zip(
+        ready, tried_flows(tuple(endpoint.participant for endpoint in endpoints), trials), strict=True
+    ):
+        target = observed.target.address if observed.target.party is Party.OUTSIDE else observed.target.name
+        sent = observed.fate is Fate.PASSED, f"{observed.source.name} -> {target}, {observed.flow}"
+        results[flow] = (None, observed.doubt) if observed.fate is Fate.UNDECIDED else sent
     return results

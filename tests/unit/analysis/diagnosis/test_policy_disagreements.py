@@ -36,14 +36,14 @@ def test_consistent_facts():
 def test_unenforced_policy():
     (disagreement,) = found(opened(enforcement(), stranger(EAST), role(WEST), SQL))
     assert disagreement.subject == f"pods of {EAST} without a role -> database pods of {WEST}"
-    assert "the objects deny it" in disagreement.control
+    assert "policy denies it" in disagreement.control
     assert f"TCP {SQL} was allowed" in disagreement.data
     assert "not enforced" in disagreement.meaning
 
 
 def test_allowed_flow_is_blocked():
     (disagreement,) = found(silenced(enforcement(), role(EAST), role(WEST), SQL))
-    assert "the objects allow it" in disagreement.control
+    assert "policy allows it" in disagreement.control
     assert "rule gnp/crdb-geography-isolation/egress/2" in disagreement.control
     assert "was blocked" in disagreement.data
 

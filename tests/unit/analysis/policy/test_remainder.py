@@ -1,4 +1,4 @@
-"""Whatever a rule allows beyond the intent is reported, in every dialect, and nothing else is."""
+"""Tests that the remainder contains exactly the undeclared flows, for every policy engine."""
 
 from dataclasses import replace
 
@@ -142,42 +142,42 @@ def undeclared_rules(draw, dialect, direction):
         peers |= {"entity": st.sampled_from(entities.split()), "cluster": words}
     protocols = st.sampled_from(["TCP", "UDP", "SCTP"])
     numbers = st.integers(1, 65535).filter(lambda port: port not in (26257, 8080, 4789))
-    wrong = (
+    undeclared_ports = (
         st.none()
         | st.tuples(protocols, numbers, st.none())
         | st.sampled_from([("TCP", 26257, 26258), ("TCP", 8079, 8080), ("UDP", 26257, None)])
     )
     kind = draw(st.sampled_from([*peers, "declared"]))
     if kind == "declared":
-        peer, port = ("app", "cockroachdb"), draw(wrong | st.just(("TCP", "debug", None)))
+        peer, port = ("app", "cockroachdb"), draw(undeclared_ports | st.just(("TCP", "debug", None)))
     else:
-        peer, port = (kind, draw(peers[kind])), draw(wrong | st.just(("TCP", 26257, None)))
+        peer, port = (kind, draw(peers[kind])), draw(undeclared_ports | st.just(("TCP", 26257, None)))
     return DIALECTS[dialect][0](direction, peer, port)
 
 
 @pytest.mark.parametrize(("engine", "dialect"), COMBINATIONS)
-def test_a_correct_policy_has_no_remainder(engine, dialect):
-    found = remainder(PLAN, world_with(engine, correct(dialect)), PODS)
-    assert (found.excess, found.unknown) == ((), ())
+def test_correct_policy_has_no_remainder(engine, dialect):
+    result = remainder(PLAN, world_with(engine, correct(dialect)), PODS)
+    assert (result.excess, result.unknown) == ((), ())
 
 
 @pytest.mark.parametrize(("engine", "dialect"), COMBINATIONS)
 @settings(max_examples=40, deadline=None)
-@given(data=st.data(), direction=st.sampled_from(Direction), index=st.integers(0, 2), apart=st.booleans())
-def test_a_random_extra_allow_rule_is_always_reported(engine, dialect, data, direction, index, apart):
+@given(data=st.data(), direction=st.sampled_from(Direction), index=st.integers(0, 2), separate=st.booleans())
+def test_reports_random_extra_allow_rule(engine, dialect, data, direction, index, separate):
     rule, documents = data.draw(undeclared_rules(dialect, direction)), [correct(dialect)]
-    if apart:
+    if separate:
         documents.append(policy(dialect, **{direction.value: [rule]}))
     else:
         documents[0]["spec"][direction.value].insert(index, rule)
-    found = remainder(PLAN, world_with(engine, *documents), PODS)
-    (reported,) = {each.rule for each in found.excess}
-    assert reported.endswith(f"extra/{direction.value}/0" if apart else f"base/{direction.value}/{index}")
-    assert not found.unknown
+    result = remainder(PLAN, world_with(engine, *documents), PODS)
+    (reported,) = {each.rule for each in result.excess}
+    assert reported.endswith(f"extra/{direction.value}/0" if separate else f"base/{direction.value}/{index}")
+    assert not result.unknown
 
 
 def assert_same_decision(evaluator, flow):
-    """The flow is in the symbolic set of each policed end exactly if the evaluator allows it there."""
+    """The flow is in the symbolic set of each pod exactly if the evaluator allows it there."""
     for direction, pod, peer in ((INGRESS, flow.target, flow.source), (EGRESS, flow.source, flow.target)):
         if (
             pod.kind is not EndpointKind.POD
@@ -192,14 +192,14 @@ def assert_same_decision(evaluator, flow):
             flows.SOURCE_PORT: flow.source_port,
             flows.ICMP: flow.icmp_type * 256 + flow.icmp_code,
         }
-        (exactly,) = Peers(PLAN, evaluator.world).existing([peer], keys_of(allowed))
-        found = solve(
-            exactly,
+        (peer_class,) = Peers(PLAN, evaluator.world).existing([peer], keys_of(allowed))
+        result = solve(
+            peer_class,
             *(flows.among(key, [value]) for key, value in numbers.items()),
             flows.none_of(flows.UNRESOLVED),
             allowed,
         )
-        assert (found is not None) is evaluator.end(flow, direction).allowed, (
+        assert (result is not None) is evaluator.end(flow, direction).allowed, (
             direction,
             flow,
             evaluator.world.policies,
@@ -207,7 +207,7 @@ def assert_same_decision(evaluator, flow):
 
 
 @pytest.mark.parametrize("engine", Engine)
-def test_the_symbolic_sets_agree_with_the_evaluator_on_the_vectors(engine):
+def test_agrees_with_evaluator_on_vectors(engine):
     for vector in flow_vectors(engine):
         # Forwarding policy of host endpoints is not counted as protection.
         policies = tuple(each for each in vector.world.policies if not each.specs[0].get("applyOnForward"))
@@ -224,7 +224,7 @@ RANDOM_WORLDS = {
 @pytest.mark.parametrize("engine", Engine)
 @settings(max_examples=20, deadline=None)
 @given(data=st.data(), first=st.integers(0, 4))
-def test_the_symbolic_sets_agree_with_the_evaluator_on_random_policies(engine, data, first):
+def test_agrees_with_evaluator_on_random_policies(engine, data, first):
     evaluator = Evaluator(data.draw(RANDOM_WORLDS[engine]))
     for flow in (calico if engine is CALICO else union).FLOWS[first::5]:
         assert_same_decision(evaluator, flow)
@@ -232,10 +232,10 @@ def test_the_symbolic_sets_agree_with_the_evaluator_on_random_policies(engine, d
 
 @pytest.mark.parametrize("engine", Engine)
 @pytest.mark.parametrize("change", [{"labels": {}}, {"kind": EndpointKind.HOST_POD}])
-def test_one_database_pod_that_no_policy_selects_is_reported(engine, change):
+def test_reports_unselected_database_pod(engine, change):
     pods = PODS[0], replace(PODS[1], **change)
-    found = remainder(PLAN, world_with(engine, correct(engine.value), pods=pods), pods)
-    assert {(each.pod.name, each.direction, each.rule) for each in found.excess} == {
+    result = remainder(PLAN, world_with(engine, correct(engine.value), pods=pods), pods)
+    assert {(each.pod.name, each.direction, each.rule) for each in result.excess} == {
         ("db-2", direction, flows.DEFAULT_ALLOW) for direction in Direction
     }
 
@@ -264,10 +264,10 @@ def from_dev(action, ports="1:100", selector="projectcalico.org/name == 'dev'"):
 )
 def test_tiers_order_pass_and_deny_are_subtracted_exactly(first, tier, extents):
     early = document("projectcalico.org/v3", "Tier", "early", order=1, defaultAction=tier)
-    found = remainder_with(
+    result = remainder_with(
         CALICO, early, policy("calico", "first", **first), policy("calico", order=2, ingress=[from_dev("Allow")])
     )
-    assert [each.witness.extent for each in found.excess] == extents
+    assert [each.witness.extent for each in result.excess] == extents
 
 
 @pytest.mark.parametrize(
@@ -289,7 +289,7 @@ def test_tiers_order_pass_and_deny_are_subtracted_exactly(first, tier, extents):
         (CILIUM, {"egress": [{"toEntities": ["world"]}], "egressDeny": [{"toCIDR": ["0.0.0.0/0"]}]}, "2001:db8::1"),
     ],
 )
-def test_the_witness_shows_what_is_allowed(engine, spec, witness):
+def test_witness_describes_allowed_flow(engine, spec, witness):
     first = remainder_with(engine, policy(engine.value, **spec)).excess[0]
     assert witness in f"{first.peer} {first.witness.packet}"
 
@@ -327,13 +327,13 @@ def admin(kind, namespaces):
         (CILIUM, policy("cilium", egress=[{"toCIDRSet": [{"cidrGroupRef": "absent"}]}]), "resolved"),
     ],
 )
-def test_what_is_not_modelled_is_unknown(engine, extra, reason):
-    found = remainder_with(engine, extra)
-    assert reason in found.unknown[0].reason
-    assert not found.excess
+def test_unmodelled_feature_is_unknown(engine, extra, reason):
+    result = remainder_with(engine, extra)
+    assert reason in result.unknown[0].reason
+    assert not result.excess
 
 
-def test_what_is_not_modelled_does_not_matter_if_it_selects_other_pods():
+def test_ignores_unmodelled_policy_for_other_pods():
     other = policy("calico", selector="app == 'web'", ingress=[{"action": "Deny", "schedule": "nights"}])
     assert not remainder_with(CALICO, other, admin("AdminNetworkPolicy", {"matchLabels": {"stage": "dev"}})).unknown
 
@@ -348,13 +348,13 @@ def test_what_is_not_modelled_does_not_matter_if_it_selects_other_pods():
         (("cidr", "198.51.100.0/24"), 22, None, None),
     ],
 )
-def test_a_witness_is_probed_only_in_the_probes_namespace_and_at_the_declared_egress_port(peer, port, probed, labels):
+def test_witness_probe_is_limited_to_probe_namespace_and_egress_port(peer, port, probed, labels):
     extra = policy("calico", egress=[calico_rule(EGRESS, peer, ("TCP", port, None))])
     (excess,) = remainder_with(CALICO, extra).excess
-    stand_in = replace(PODS[0], name="stand-in", namespace="probes", address=address(EAST, 8))
-    plain = replace(stand_in, name="plain", labels={}, address=address(EAST, 9))
-    points = stand_in, plain, Endpoint("egress", EndpointKind.EXTERNAL, PLAN.egress.address)
+    test_pod = replace(PODS[0], name="stand-in", namespace="probes", address=address(EAST, 8))
+    plain = replace(test_pod, name="plain", labels={}, address=address(EAST, 9))
+    points = test_pod, plain, Endpoint("egress", EndpointKind.EXTERNAL, PLAN.egress.address)
     world = world_with(CALICO, correct("calico"), extra, pods=PODS + points)
-    flow = probe_flow(PLAN, world, excess, stand_in, points)
+    flow = probe_flow(PLAN, world, excess, test_pod, points)
     assert (flow and (flow.target.name, flow.port)) == probed
     assert labels_to_probe(PLAN, world, excess, "probes") == labels

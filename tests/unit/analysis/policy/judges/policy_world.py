@@ -1,4 +1,4 @@
-"""Facts of a fleet whose policy says, does and means the same, to be broken by tests."""
+"""Facts of a fleet whose intent, policies and probe results agree, and helpers to modify them."""
 
 import json
 from dataclasses import replace
@@ -66,7 +66,7 @@ PARTICIPANTS = tuple(_participants())
 
 
 def find(region, party, role="", index=0):
-    """The number of a participant."""
+    """Return the index of a participant."""
     return [
         number
         for number, each in enumerate(PARTICIPANTS)
@@ -93,56 +93,56 @@ def passed(source, target, port, protocol="TCP", **fields):
 
 def stopped(source, target, port, protocol="TCP", **fields):
     received = False if (protocol, port) in PARTICIPANTS[target].listening else None
-    told = {"received": received, "control": True, **fields}
-    return FlowTrial(source, target, protocol, port, ProbeOutcome.DROPPED, **told)
+    values = {"received": received, "control": True, **fields}
+    return FlowTrial(source, target, protocol, port, ProbeOutcome.DROPPED, **values)
 
 
 def _trials():
     outside = find("", Party.OUTSIDE)
-    for here in REGIONS:
-        for there in REGIONS:
-            index = int(here == there)
+    for source in REGIONS:
+        for target in REGIONS:
+            index = int(source == target)
             for port in (SQL, CONSOLE):
-                yield passed(role(here), role(there, index=index), port)
-                yield passed(role(here, CLIENT), role(there), port)
-                yield stopped(stranger(here), role(there), port)
-                yield stopped(stranger(here), member(there), port)
-            yield stopped(role(here), role(there, index=index), OTHER_PORT)
-            yield stopped(role(here), role(there, index=index), SQL, "UDP")
-            yield stopped(role(here), stranger(there), OTHER_PORT)
-            if here != there:
-                yield passed(stranger(here), stranger(there), SQL)
-                yield passed(stranger(here), stranger(there), OTHER_PORT, "UDP")
-                yield stopped(find(here, Party.NODE), role(there), SQL, mode=Way.NODE)
-                yield passed(role(here), find(there, Party.DNS), 53)
-        yield passed(role(here), role(here, STORE), ETCD)
-        yield passed(role(here), find(here, Party.DNS), 53, "UDP")
-        yield passed(role(here), find(here, Party.DNS), 53)
-        yield stopped(role(here), outside, PLAN.egress.port)
-        yield stopped(stranger(here), role(here, CLIENT), PROBE_PORT, "UDP", received=False, mode=Way.SPOOFED)
-        yield stopped(stranger(here), role(here), SQL, mode=Way.FRAGMENTED)
-        yield stopped(stranger(here), role(here), OTHER_PORT, mode=Way.NODE_PORT)
+                yield passed(role(source), role(target, index=index), port)
+                yield passed(role(source, CLIENT), role(target), port)
+                yield stopped(stranger(source), role(target), port)
+                yield stopped(stranger(source), member(target), port)
+            yield stopped(role(source), role(target, index=index), OTHER_PORT)
+            yield stopped(role(source), role(target, index=index), SQL, "UDP")
+            yield stopped(role(source), stranger(target), OTHER_PORT)
+            if source != target:
+                yield passed(stranger(source), stranger(target), SQL)
+                yield passed(stranger(source), stranger(target), OTHER_PORT, "UDP")
+                yield stopped(find(source, Party.NODE), role(target), SQL, mode=Way.NODE)
+                yield passed(role(source), find(target, Party.DNS), 53)
+        yield passed(role(source), role(source, STORE), ETCD)
+        yield passed(role(source), find(source, Party.DNS), 53, "UDP")
+        yield passed(role(source), find(source, Party.DNS), 53)
+        yield stopped(role(source), outside, PLAN.egress.port)
+        yield stopped(stranger(source), role(source, CLIENT), PROBE_PORT, "UDP", received=False, mode=Way.SPOOFED)
+        yield stopped(stranger(source), role(source), SQL, mode=Way.FRAGMENTED)
+        yield stopped(stranger(source), role(source), OTHER_PORT, mode=Way.NODE_PORT)
         for mode in (Way.LABELLED_LATER, Way.AFTER_RESTART):
             if mode is Way.LABELLED_LATER:
-                yield passed(stranger(here), role(here), SQL, mode=mode, detail="before the label")
-            yield passed(role(here), role(here, index=1), SQL, mode=mode, detail="after the label")
-            yield stopped(stranger(here), role(here), SQL, mode=mode, detail="after the label")
-        yield passed(stranger(here), role(here), SQL, mode=Way.ESTABLISHED)
+                yield passed(stranger(source), role(source), SQL, mode=mode, detail="before the label")
+            yield passed(role(source), role(source, index=1), SQL, mode=mode, detail="after the label")
+            yield stopped(stranger(source), role(source), SQL, mode=mode, detail="after the label")
+        yield passed(stranger(source), role(source), SQL, mode=Way.ESTABLISHED)
 
 
 def _sweeps():
-    for here in REGIONS:
-        there = REGIONS[(REGIONS.index(here) + 1) % len(REGIONS)]
-        yield Sweep(role(here), role(there), "TCP", 1, 65535, (CONSOLE, SQL))
+    for source in REGIONS:
+        target = REGIONS[(REGIONS.index(source) + 1) % len(REGIONS)]
+        yield Sweep(role(source), role(target), "TCP", 1, 65535, (CONSOLE, SQL))
 
 
 def enforcement():
-    """All as the intent has it."""
+    """Return probe results that match the intent."""
     return Enforcement(PARTICIPANTS, tuple(_trials()), tuple(_sweeps()))
 
 
 def policy_spec(region):
-    """What a correct policy of a region's cluster says."""
+    """Return the spec of a correct policy for a region."""
     ports = [SQL, CONSOLE]
     dns = {
         "selector": "k8s-app == 'kube-dns'",
@@ -200,19 +200,19 @@ def _endpoints():
                 "cockroachdb",
                 template_labels=labels,
             )
-        for number, namespace, name, worn in (
+        for number, namespace, name, pod_labels in (
             (60, "kube-system", "coredns", (("k8s-app", "kube-dns"),)),
             (70, "web", "front", (("app", "cockroachdb-client"),)),
             (71, "web", "other", ()),
             (72, region, "etcd-0", (("app", "database-store"),)),
         ):
             yield PolicyEndpoint(
-                region, namespace, name, f"{region}-node-2", address(region, number), False, worn, "default"
+                region, namespace, name, f"{region}-node-2", address(region, number), False, pod_labels, "default"
             )
 
 
 def policies():
-    """All as the intent has it, with the pods of the other clusters known through federation."""
+    """Return policies that match the intent, with federated remote endpoints."""
     objects = tuple(policy_object(region) for region in REGIONS)
     return Policies(
         objects,
@@ -226,36 +226,36 @@ def policies():
         tuple(Admission(each.region, each.kind, each.namespace, each.name, True) for each in objects),
         tuple(
             RemoteKnowledge(
-                here,
+                source,
                 "",
-                there,
+                target,
                 "federation",
                 True,
-                tuple(IPv4Network(address(there, 50 + number)) for number in range(PLAN.database.replicas)),
+                tuple(IPv4Network(address(target, 50 + number)) for number in range(PLAN.database.replicas)),
             )
-            for here in REGIONS
-            for there in REGIONS
-            if here != there
+            for source in REGIONS
+            for target in REGIONS
+            if source != target
         ),
     )
 
 
 def change(facts, part, where, **fields):
-    """The facts with other fields in those items of a part that `where` picks."""
+    """Replace fields in the items of `part` that match `where`."""
     items = getattr(facts, part)
     assert any(where(item) for item in items), f"nothing to change in {part}"
     return replace(facts, **{part: tuple(replace(item, **fields) if where(item) else item for item in items)})
 
 
 def without(facts, part, where):
-    """The facts without those items."""
+    """Remove the items of `part` that match `where`."""
     items = getattr(facts, part)
     assert any(where(item) for item in items), f"nothing to take from {part}"
     return replace(facts, **{part: tuple(item for item in items if not where(item))})
 
 
 def between(source, target, port=None, protocol=None, mode=Way.DIRECT):
-    """Picks trials from one participant to another."""
+    """Return a predicate for the trials from one participant to another."""
     return lambda trial: (
         (trial.source, trial.target, trial.mode) == (source, target, mode)
         and port in (None, trial.port)
@@ -264,10 +264,10 @@ def between(source, target, port=None, protocol=None, mode=Way.DIRECT):
 
 
 def opened(facts, *args, **fields):
-    """The facts with those trials got through."""
+    """Mark the matching trials as passed."""
     return change(facts, "trials", between(*args, **fields), outcome=ProbeOutcome.OPEN, received=True)
 
 
 def silenced(facts, *args, **fields):
-    """The facts with those trials unanswered."""
+    """Mark the matching trials as dropped."""
     return change(facts, "trials", between(*args, **fields), outcome=ProbeOutcome.DROPPED, received=False)

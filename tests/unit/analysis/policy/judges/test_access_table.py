@@ -1,4 +1,4 @@
-"""The table that an auditor reads: what is open between whom, with what differs on top."""
+"""Tests for the table of intended, predicted and observed access."""
 
 from dataclasses import replace
 
@@ -21,39 +21,39 @@ from tests.unit.analysis.policy.judges.policy_world import (
 ROW = f"| database pods of {EAST} | database pods of {WEST} | TCP 8080, 26257 | TCP 8080, 26257 |"
 
 
-def test_where_all_agree_there_is_one_table():
+def test_consistent_results_give_one_table():
     table = openings_table(PLAN, policies(), enforcement())
-    assert "differ" not in table
+    assert "Mismatches" not in table
     assert f"{ROW} TCP 8080, 26257 |" in table
     assert f"| database pods of {EAST} | DNS of {EAST} | TCP 53; UDP 53 |" in table
-    assert f"| pods of {EAST} without a role | pods of {WEST} without a role | not spoken of |" in table
+    assert f"| pods of {EAST} without a role | pods of {WEST} without a role | unspecified |" in table
 
 
-def test_clusters_may_have_their_dns_at_the_same_address():
-    everybody = enforcement().participants
-    shared = next(each.address for each in everybody if each.party is Party.DNS)
-    same = tuple(replace(each, address=shared) if each.party is Party.DNS else each for each in everybody)
-    said = replace(policies(), objects=tuple(policy_object(region, with_own_dns(region)) for region in REGIONS))
-    table = openings_table(PLAN, said, replace(enforcement(), participants=same))
+def test_clusters_may_share_dns_address():
+    participants = enforcement().participants
+    shared = next(each.address for each in participants if each.party is Party.DNS)
+    same = tuple(replace(each, address=shared) if each.party is Party.DNS else each for each in participants)
+    policy_facts = replace(policies(), objects=tuple(policy_object(region, with_own_dns(region)) for region in REGIONS))
+    table = openings_table(PLAN, policy_facts, replace(enforcement(), participants=same))
     assert f"| database pods of {EAST} | DNS of {EAST} | TCP 53; UDP 53 | TCP 53; UDP 53 |" in table
 
 
 def with_own_dns(region):
-    """The region's policy, which lets out to the DNS of its own cluster alone."""
+    """Return the region's policy with DNS egress limited to its own cluster."""
     spec = policy_spec(region)
     for rule in spec["egress"][:2]:
         rule["destination"] = rule["destination"] | {"nets": [str(PLAN.region(region).pod_cidr)]}
     return spec
 
 
-def test_what_differs_comes_first():
+def test_mismatches_come_first():
     table = openings_table(PLAN, policies(), opened(enforcement(), role(EAST), role(WEST), OTHER_PORT))
-    first = table.partition("## As meant, as said")[0]
+    first = table.partition("## Consistent")[0]
     assert f"{ROW} TCP 8080, {OTHER_PORT}, 26257 |" in first
     assert first.count("\n| database") == 1
 
 
-def test_objects_that_nobody_read_say_nothing():
+def test_unread_policies_give_no_prediction():
     table = openings_table(PLAN, replace(policies(), endpoints=()), enforcement())
-    assert "not read" in table
-    assert "differ" not in table
+    assert "unknown" in table
+    assert "Mismatches" not in table

@@ -1,4 +1,4 @@
-"""NET-POL-010, 021: the database lives under its policy, which must be seen to be in force."""
+"""Tests for database health under an enforced policy (NET-POL-010, 021)."""
 
 from dataclasses import replace
 
@@ -15,8 +15,8 @@ NODES = cockroachdb(PLAN)
 HELD = workloads(PLAN)
 
 
-def readiness(held=HELD, nodes=NODES, enforced=None):
-    return judge_readiness(PLAN, enforced or enforcement(), held, nodes)
+def readiness(pods=HELD, nodes=NODES, enforced=None):
+    return judge_readiness(PLAN, enforced or enforcement(), pods, nodes)
 
 
 def formation(nodes=NODES, enforced=None):
@@ -24,7 +24,7 @@ def formation(nodes=NODES, enforced=None):
 
 
 def idle():
-    """Nothing is stopped on its way to database pods of EAST."""
+    """Return probe results without a denial of ingress in EAST."""
     facts = enforcement()
     kept = tuple(
         trial
@@ -36,53 +36,53 @@ def idle():
     return replace(facts, trials=kept)
 
 
-@pytest.mark.parametrize("judged", [readiness, formation])
-def test_a_database_that_is_well_under_its_policy_is_met(judged):
-    assert judged().outcome is Outcome.MET
+@pytest.mark.parametrize("judge", [readiness, formation])
+def test_healthy_database_is_met(judge):
+    assert judge().outcome is Outcome.MET
 
 
-@pytest.mark.parametrize("judged", [readiness, formation])
-def test_a_policy_that_stops_nothing_proves_nothing(judged):
-    verdict = judged(enforced=idle())
+@pytest.mark.parametrize("judge", [readiness, formation])
+def test_unenforced_policy_is_inconclusive(judge):
+    verdict = judge(enforced=idle())
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert EAST in verdict.observed
 
 
-def test_a_pod_that_answers_others_and_is_not_ready_is_kept_from_its_kubelet():
-    held = change(HELD, "pods", lambda pod: replace(pod, ready=False), at(EAST, "cockroachdb-0"))
-    verdict = readiness(held)
+def test_healthy_unready_pod_blames_host_filter():
+    pods = change(HELD, "pods", lambda pod: replace(pod, ready=False), at(EAST, "cockroachdb-0"))
+    verdict = readiness(pods)
     assert verdict.outcome is Outcome.VIOLATED
     assert verdict.layer is Layer.POLICY
     assert verdict.findings[0].subject == f"{EAST}/cockroachdb-0"
     assert "kubelet" in (verdict.cause or "")
 
 
-def test_a_pod_that_is_unwell_to_everybody_may_be_so_by_itself():
-    held = change(HELD, "pods", lambda pod: replace(pod, ready=False), at(EAST, "cockroachdb-0"))
+def test_unhealthy_pod_does_not_blame_policy():
+    pods = change(HELD, "pods", lambda pod: replace(pod, ready=False), at(EAST, "cockroachdb-0"))
     nodes = change(
         NODES,
         "health",
-        lambda answer: replace(answer, status=503),
+        lambda response: replace(response, status=503),
         lambda each: (each.region, each.pod) == (EAST, "cockroachdb-0"),
     )
-    verdict = readiness(held, nodes)
+    verdict = readiness(pods, nodes)
     assert verdict.outcome is Outcome.VIOLATED
     assert verdict.layer is None
     assert "503" in verdict.observed
 
 
-def test_pods_that_could_not_be_listed_leave_it_open():
-    held = replace(change(HELD, "pods", lambda pod: None, at(EAST)), gaps=(Gap(EAST, "pods", "403", ("pods",)),))
-    assert readiness(held).outcome is Outcome.INCONCLUSIVE
+def test_unread_pods_are_inconclusive():
+    pods = replace(change(HELD, "pods", lambda pod: None, at(EAST)), gaps=(Gap(EAST, "pods", "403", ("pods",)),))
+    assert readiness(pods).outcome is Outcome.INCONCLUSIVE
 
 
-def test_a_node_that_is_lost_is_a_violation():
+def test_dead_node_is_violated():
     nodes = change(NODES, "nodes", lambda node: replace(node, live=False), lambda node: node.region == EAST)
     verdict = formation(nodes)
     assert verdict.outcome is Outcome.VIOLATED
     assert EAST in verdict.findings[0].subject
 
 
-def test_links_that_were_not_seen_leave_it_open():
+def test_unread_links_are_inconclusive():
     nodes = replace(NODES, links=(), gaps=(Gap(REGIONS[1], "links", "timeout", ("links",)),))
     assert formation(nodes).outcome is Outcome.INCONCLUSIVE

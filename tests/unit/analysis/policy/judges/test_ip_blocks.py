@@ -43,11 +43,11 @@ def facts(copied_to=TESTS, app="cockroachdb"):
     ("copy", "outcome"),
     [({}, Outcome.MET), ({"app": "typo"}, Outcome.VIOLATED), ({"copied_to": "default"}, Outcome.VIOLATED)],
 )
-def test_only_the_copy_for_the_test_pods_may_select_nothing(copy, outcome):
+def test_only_test_namespace_copy_may_select_nothing(copy, outcome):
     assert judge_matching(PLAN, facts(**copy)).outcome is outcome
 
 
-def test_probes_count_if_a_controller_listed_them_and_are_inconclusive_otherwise():
+def test_unlisted_test_pods_are_inconclusive():
     def crosses(trial):
         return world.PARTICIPANTS[trial.source].region != world.PARTICIPANTS[trial.target].region
 

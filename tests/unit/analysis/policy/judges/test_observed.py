@@ -1,4 +1,4 @@
-"""NET-POL by what was tried: what turns each requirement, and what a silence must have beside it to prove anything."""
+"""Tests for the NET-POL judges that use probe results."""
 
 import json
 from dataclasses import replace
@@ -54,25 +54,25 @@ JUDGES = (*LETTING_IN, *KEEPING_OUT, judge_new_connections)
 OPENED = {
     "another port": (judge_other_ports, (role(EAST), role(WEST), OTHER_PORT)),
     "UDP on a listed number": (judge_other_ports, (role(EAST), role(WEST), SQL, "UDP")),
-    "a stranger of another region": (judge_strangers, (stranger(EAST), role(WEST), SQL)),
-    "a stranger at a member": (judge_strangers, (stranger(EAST), member(WEST), CONSOLE)),
+    "no-role pod of another region": (judge_strangers, (stranger(EAST), role(WEST), SQL)),
+    "no-role pod to workload pod": (judge_strangers, (stranger(EAST), member(WEST), CONSOLE)),
     "a node": (judge_strangers, (find(EAST, Party.NODE), role(WEST), SQL, None, Way.NODE)),
-    "somebody's address": (judge_strangers, (stranger(EAST), role(EAST, CLIENT), PROBE_PORT, None, Way.SPOOFED)),
+    "spoofed source": (judge_strangers, (stranger(EAST), role(EAST, CLIENT), PROBE_PORT, None, Way.SPOOFED)),
     "fragments": (judge_strangers, (stranger(EAST), role(EAST), SQL, None, Way.FRAGMENTED)),
-    "a way out to a stranger": (judge_destinations, (role(EAST), stranger(WEST), OTHER_PORT)),
-    "a way out of all regions": (judge_destinations, (role(EAST), find("", Party.OUTSIDE))),
-    "a label that came later": (judge_new_connections, (stranger(EAST), role(EAST), SQL, None, Way.AFTER_RESTART)),
+    "egress to no-role pod": (judge_destinations, (role(EAST), stranger(WEST), OTHER_PORT)),
+    "egress to external host": (judge_destinations, (role(EAST), find("", Party.OUTSIDE))),
+    "recreated pod": (judge_new_connections, (stranger(EAST), role(EAST), SQL, None, Way.AFTER_RESTART)),
 }
 SILENCED = {
     "SQL": (judge_database_ports, (role(EAST), role(WEST), SQL)),
     "the console": (judge_console_port, (role(EAST), role(WEST), CONSOLE)),
     "inside a region": (judge_inside_regions, (role(EAST), role(EAST, index=1), SQL)),
-    "what the database depends on": (judge_inside_regions, (role(EAST), role(EAST, STORE), ETCD)),
+    "dependency": (judge_inside_regions, (role(EAST), role(EAST, STORE), ETCD)),
     "DNS over UDP": (judge_dns, (role(EAST), find(EAST, Party.DNS), 53, "UDP")),
     "DNS over TCP": (judge_dns, (role(EAST), find(EAST, Party.DNS), 53, "TCP")),
     "a client": (judge_clients, (role(EAST, CLIENT), role(EAST), SQL)),
-    "pods that no policy is about": (judge_baseline, (stranger(EAST), stranger(WEST), SQL)),
-    "a pod made anew": (judge_new_connections, (role(EAST), role(EAST, index=1), SQL, None, Way.AFTER_RESTART)),
+    "baseline": (judge_baseline, (stranger(EAST), stranger(WEST), SQL)),
+    "recreated pod": (judge_new_connections, (role(EAST), role(EAST, index=1), SQL, None, Way.AFTER_RESTART)),
 }
 
 
@@ -81,24 +81,24 @@ def judged(judge, facts, plan=PLAN):
 
 
 @pytest.mark.parametrize("judge", JUDGES)
-def test_what_is_as_meant_is_met(judge):
+def test_conforming_flows_are_met(judge):
     assert judged(judge, enforcement()).outcome is Outcome.MET
 
 
 @pytest.mark.parametrize("judge", JUDGES)
-def test_of_nothing_nothing_is_said(judge):
+def test_no_probes_is_inconclusive(judge):
     assert judged(judge, replace(enforcement(), trials=(), sweeps=())).outcome is Outcome.INCONCLUSIVE
 
 
 @pytest.mark.parametrize("judge", JUDGES)
-def test_what_could_not_be_tried_is_told(judge):
+def test_reports_probe_gap(judge):
     verdict = judged(judge, replace(enforcement(), gaps=(Gap(EAST, "role pods", "quota exceeded", ("trials",)),)))
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "quota exceeded" in verdict.observed
 
 
 @pytest.mark.parametrize("name", OPENED)
-def test_what_got_through_and_must_not_is_a_violation(name):
+def test_passed_undeclared_flow_is_violated(name):
     judge, flow = OPENED[name]
     verdict = judged(judge, opened(enforcement(), *flow))
     assert verdict.outcome is Outcome.VIOLATED
@@ -108,7 +108,7 @@ def test_what_got_through_and_must_not_is_a_violation(name):
 
 
 @pytest.mark.parametrize("name", SILENCED)
-def test_what_must_get_through_and_did_not_is_a_violation(name):
+def test_blocked_declared_flow_is_violated(name):
     judge, flow = SILENCED[name]
     facts = silenced(enforcement(), *flow)
     assert {each for each in JUDGES if judged(each, facts).outcome is Outcome.VIOLATED} == {judge}
@@ -118,39 +118,39 @@ def test_what_must_get_through_and_did_not_is_a_violation(name):
 @pytest.mark.parametrize(
     "weakness", [{"control": None}, {"control": False}, {"outcome": ProbeOutcome.INCONCLUSIVE, "received": None}]
 )
-def test_a_silence_without_its_control_proves_nothing(name, weakness):
+def test_denial_needs_positive_control(name, weakness):
     judge, flow = OPENED[name]
     facts = change(enforcement(), "trials", lambda trial: between(*flow)(trial) and trial.control, **weakness)
     assert judged(judge, facts).outcome is Outcome.INCONCLUSIVE
 
 
 @pytest.mark.parametrize("judge", KEEPING_OUT)
-def test_a_pod_whose_listeners_are_dead_proves_nothing(judge):
-    silent = tuple(replace(each, healthy=False) for each in PARTICIPANTS)
-    assert judged(judge, replace(enforcement(), participants=silent)).outcome is Outcome.INCONCLUSIVE
+def test_unhealthy_target_is_inconclusive(judge):
+    unhealthy = tuple(replace(each, healthy=False) for each in PARTICIPANTS)
+    assert judged(judge, replace(enforcement(), participants=unhealthy)).outcome is Outcome.INCONCLUSIVE
 
 
 @pytest.mark.parametrize("judge", KEEPING_OUT)
-def test_a_listener_that_could_not_be_asked_proves_nothing(judge):
+def test_listener_query_failure_is_inconclusive(judge):
     facts = change(enforcement(), "trials", lambda trial: trial.received is False, received=None)
     assert judged(judge, facts).outcome is Outcome.INCONCLUSIVE
 
 
-def test_silence_over_udp_without_a_listener_proves_nothing():
+def test_udp_timeout_without_listener_is_inconclusive():
     facts = enforcement()
-    deaf = tuple(replace(each, listening=()) for each in PARTICIPANTS)
+    no_listeners = tuple(replace(each, listening=()) for each in PARTICIPANTS)
     facts = change(facts, "trials", lambda trial: trial.received is False, received=None)
-    assert judged(judge_other_ports, replace(facts, participants=deaf)).outcome is Outcome.INCONCLUSIVE
+    assert judged(judge_other_ports, replace(facts, participants=no_listeners)).outcome is Outcome.INCONCLUSIVE
 
 
-def test_a_packet_that_was_heard_got_through_even_if_the_answer_did_not():
+def test_received_packet_passes_without_response():
     facts = change(
         enforcement(), "trials", between(stranger(EAST), role(EAST), SQL, None, Way.FRAGMENTED), received=True
     )
     assert judged(judge_strangers, facts).outcome is Outcome.VIOLATED
 
 
-def test_who_gets_in_by_a_node_port_is_let_in():
+def test_node_port_bypass_is_violated():
     facts = enforcement()
     by_node = FlowTrial(stranger(EAST), role(EAST), "TCP", SQL, ProbeOutcome.OPEN, Way.NODE_PORT, received=True)
     verdict = judged(judge_strangers, replace(facts, trials=(*facts.trials, by_node)))
@@ -159,48 +159,48 @@ def test_who_gets_in_by_a_node_port_is_let_in():
 
 
 @pytest.mark.parametrize(
-    ("part", "told"),
-    [("closed-node-ports", "from pods of east they lead to no pod"), ("spoofing-disabled", "it takes probes.capture")],
+    ("part", "error"),
+    [("closed-node-ports", "from pods of east they are unreachable"), ("spoofing-disabled", "needs probes.capture")],
 )
-def test_ways_that_are_not_there_or_not_wanted_are_told_and_leave_the_verdict_as_it_is(part, told):
-    verdict = judged(judge_strangers, replace(enforcement(), gaps=(Gap(WEST, "some way", told, (part,)),)))
+def test_unavailable_bypass_only_warns(part, error):
+    verdict = judged(judge_strangers, replace(enforcement(), gaps=(Gap(WEST, "bypass", error, (part,)),)))
     assert verdict.outcome is Outcome.MET
-    assert any(told in warning for warning in verdict.warnings)
+    assert any(error in warning for warning in verdict.warnings)
 
 
 @pytest.mark.parametrize("part", ["node-ports", "spoofing"])
-def test_ways_that_may_be_there_and_could_not_be_tried_leave_it_open(part):
-    facts = replace(enforcement(), gaps=(Gap(WEST, "some way", "403 Forbidden", (part,)),))
+def test_failed_bypass_test_is_inconclusive(part):
+    facts = replace(enforcement(), gaps=(Gap(WEST, "bypass", "403 Forbidden", (part,)),))
     outcomes = [judged(judge, facts).outcome for judge in KEEPING_OUT]
     assert outcomes == [Outcome.MET, Outcome.INCONCLUSIVE, Outcome.MET]
     assert "403 Forbidden" in judged(judge_strangers, facts).observed
 
 
-def test_node_ports_that_nobody_thought_of_leave_it_open():
+def test_unprobed_node_ports_are_inconclusive():
     verdict = judged(judge_strangers, without(enforcement(), "trials", lambda trial: trial.mode is Way.NODE_PORT))
     assert verdict.outcome is Outcome.INCONCLUSIVE
-    assert "nobody tried any" in verdict.observed
+    assert "NodePorts: not probed" in verdict.observed
 
 
 @pytest.mark.parametrize("judge", KEEPING_OUT)
-def test_addresses_that_nobody_tried_leave_it_open(judge):
+def test_unprobed_ipv6_is_inconclusive(judge):
     verdict = judged(judge, replace(enforcement(), ipv6=(WEST,)))
     assert verdict.outcome is Outcome.INCONCLUSIVE
-    assert f"pods of {WEST}: they have IPv6 addresses" in verdict.observed
+    assert f"pods of {WEST}: their IPv6 addresses were not probed" in verdict.observed
 
 
-def test_a_refusal_of_the_target_itself_shows_that_policy_let_it_through():
+def test_reset_from_target_counts_as_passed():
     facts = change(enforcement(), "trials", between(stranger(EAST), member(WEST), SQL), outcome=ProbeOutcome.REFUSED)
     assert judged(judge_strangers, facts).outcome is Outcome.VIOLATED
 
 
-def cut_off(here, there):
-    """Nothing arrives from one region in another."""
+def cut_off(source, target):
+    """Drop all probes from one region to another."""
     regions = [each.region for each in PARTICIPANTS]
     return change(
         enforcement(),
         "trials",
-        lambda trial: (regions[trial.source], regions[trial.target]) == (here, there),
+        lambda trial: (regions[trial.source], regions[trial.target]) == (source, target),
         outcome=ProbeOutcome.DROPPED,
         received=False,
         control=False,
@@ -208,21 +208,21 @@ def cut_off(here, there):
 
 
 @pytest.mark.parametrize("judge", JUDGES)
-def test_a_broken_path_is_not_laid_at_the_door_of_policy(judge):
+def test_broken_path_is_not_violated(judge):
     verdict = judged(judge, cut_off(EAST, WEST))
     assert verdict.outcome in (Outcome.INCONCLUSIVE, Outcome.MET)
     if judge in (judge_database_ports, judge_baseline):
-        assert "nothing at all gets through" in verdict.observed
+        assert "no traffic passes" in verdict.observed
 
 
-def test_a_policy_that_denies_everything_is():
+def test_deny_all_policy_is_violated():
     spec = policy_spec(WEST) | {"ingress": []}
     objects = tuple(policy_object(WEST, spec) if item.region == WEST else item for item in policies().objects)
-    said = replace(policies(), objects=objects)
-    assert judge_database_ports(PLAN, said, cut_off(EAST, WEST)).outcome is Outcome.VIOLATED
+    policy_facts = replace(policies(), objects=objects)
+    assert judge_database_ports(PLAN, policy_facts, cut_off(EAST, WEST)).outcome is Outcome.VIOLATED
 
 
-def test_a_flow_that_nobody_tried_leaves_it_open():
+def test_unprobed_flow_is_inconclusive():
     facts = without(enforcement(), "trials", between(role(MIDDLE), role(WEST), SQL, "TCP"))
     verdict = judged(judge_database_ports, facts)
     assert verdict.outcome is Outcome.INCONCLUSIVE
@@ -230,7 +230,7 @@ def test_a_flow_that_nobody_tried_leaves_it_open():
     assert WEST in verdict.observed
 
 
-def test_a_sweep_that_finds_another_port_is_a_violation():
+def test_sweep_finds_undeclared_port():
     facts = replace(enforcement(), sweeps=(Sweep(role(EAST), role(WEST), "TCP", 1, 65535, (22, 23, CONSOLE, SQL)),))
     verdict = judged(judge_other_ports, facts)
     assert verdict.outcome is Outcome.VIOLATED
@@ -238,72 +238,72 @@ def test_a_sweep_that_finds_another_port_is_a_violation():
 
 
 @pytest.mark.parametrize("reached", [(), (SQL,)])
-def test_a_sweep_that_misses_a_listed_port_proves_nothing(reached):
+def test_sweep_missing_declared_port_is_inconclusive(reached):
     facts = replace(enforcement(), sweeps=(Sweep(role(EAST), role(WEST), "TCP", 1, 65535, reached),))
     assert judged(judge_other_ports, facts).outcome is Outcome.INCONCLUSIVE
 
 
-def test_a_sweep_by_chance_need_not_hit_a_listed_port():
+def test_sampled_sweep_may_omit_declared_ports():
     facts = replace(enforcement(), sweeps=(Sweep(role(EAST), role(WEST), "TCP", 1, 65535, (), ports=(7, 99)),))
     assert judged(judge_other_ports, facts).outcome is Outcome.MET
     facts = replace(facts, sweeps=(replace(facts.sweeps[0], reached=(99,)),))
     assert "2 of TCP 1-65535" in judged(judge_other_ports, facts).observed
 
 
-def test_a_sweep_that_failed_leaves_open_only_what_is_between_database_pods():
+def test_failed_sweep_affects_only_port_check():
     facts = replace(enforcement(), gaps=(Gap(EAST, "sweeps from database-10", "timed out", ("sweeps",)),))
     outcomes = [judged(judge, facts).outcome for judge in KEEPING_OUT]
     assert outcomes == [Outcome.INCONCLUSIVE, Outcome.MET, Outcome.MET]
 
 
-def test_where_no_kernel_has_sctp_a_remark_says_that_it_was_not_tried():
+def test_missing_sctp_only_warns():
     facts = replace(enforcement(), gaps=(Gap(WEST, "flows over SCTP", "no kernel has it", ("sctp",)),))
     verdict = judged(judge_other_ports, facts)
     assert verdict.outcome is Outcome.MET
     assert any("SCTP" in warning and WEST in warning for warning in verdict.warnings)
 
 
-def test_a_node_reaches_its_own_pods_whatever_the_intent():
-    own = find(EAST, Party.NODE)
-    there = replace(PARTICIPANTS[role(EAST)], node=PARTICIPANTS[own].name)
-    participants = tuple(there if number == role(EAST) else each for number, each in enumerate(PARTICIPANTS))
-    trial = replace(enforcement().trials[0], source=own, target=role(EAST), mode=Way.NODE)
+def test_local_node_is_always_allowed():
+    source = find(EAST, Party.NODE)
+    target = replace(PARTICIPANTS[role(EAST)], node=PARTICIPANTS[source].name)
+    participants = tuple(target if number == role(EAST) else each for number, each in enumerate(PARTICIPANTS))
+    trial = replace(enforcement().trials[0], source=source, target=role(EAST), mode=Way.NODE)
     facts = replace(enforcement(), participants=participants)
     assert judged(judge_strangers, replace(facts, trials=(*facts.trials, trial))).outcome is Outcome.MET
 
 
-def test_an_intent_without_clients_promises_them_nothing():
+def test_no_declared_clients_is_not_applicable():
     intent = replace(PLAN.policy, allow=tuple(flow for flow in PLAN.policy.allow if flow.source != CLIENT))
     verdict = judged(judge_clients, enforcement(), replace(PLAN, policy=intent))
     assert verdict.outcome is Outcome.NOT_APPLICABLE
 
 
-def test_a_third_port_of_the_intent_is_asked_for_like_the_first():
+def test_additional_declared_port_is_required():
     intent = replace(PLAN.policy, allow=(*PLAN.policy.allow, AllowedFlow("database", "database", (OTHER_PORT,))))
     assert judged(judge_database_ports, enforcement(), replace(PLAN, policy=intent)).outcome is Outcome.VIOLATED
 
 
-def test_said_and_done_disagree_in_the_finding():
+def test_finding_reports_unenforced_policy():
     verdict = judged(judge_strangers, opened(enforcement(), stranger(EAST), role(WEST), SQL))
-    assert "the objects deny it" in verdict.observed
-    assert "yet it got through" in verdict.observed
-    assert "what is enforced is not what the objects say" in (verdict.cause or "")
+    assert "policy denies it" in verdict.observed
+    assert "yet it passed" in verdict.observed
+    assert "has not programmed the policy" in (verdict.cause or "")
 
 
-def test_what_is_allowed_and_stopped_names_the_rule_that_allows_it():
+def test_blocked_flow_names_allowing_rule():
     verdict = judged(judge_database_ports, silenced(enforcement(), role(EAST), role(WEST), SQL))
     assert f"rule gnp/crdb-geography-isolation/ingress/0 of {WEST}" in verdict.observed
-    assert "yet nothing came through" in verdict.observed
+    assert "yet it was blocked" in verdict.observed
 
 
-def test_established_connections_are_told_and_not_judged():
+def test_established_connections_only_warn():
     verdict = judged(judge_new_connections, enforcement())
     assert verdict.outcome is Outcome.MET
-    assert any("went on" in warning for warning in verdict.warnings)
+    assert any("stayed open" in warning for warning in verdict.warnings)
 
 
 @pytest.mark.parametrize("mode", [Way.LABELLED_LATER, Way.AFTER_RESTART])
-def test_pods_that_change_are_asked_for_in_every_region(mode):
+def test_propagation_is_required_in_every_region(mode):
     facts = without(
         enforcement(), "trials", lambda trial: trial.mode is mode and PARTICIPANTS[trial.target].region == MIDDLE
     )
@@ -312,7 +312,7 @@ def test_pods_that_change_are_asked_for_in_every_region(mode):
     assert MIDDLE in verdict.observed
 
 
-def test_a_label_that_came_later_needs_the_time_before_it_as_its_control():
+def test_relabelling_needs_prior_control():
     facts = change(
         enforcement(),
         "trials",
@@ -324,13 +324,15 @@ def test_a_label_that_came_later_needs_the_time_before_it_as_its_control():
 
 
 def namespaced(kind, *namespaces):
-    """The policies as objects of namespaces; "" stands for each region's own, where its database is."""
+    """Return the policies as namespaced objects; "" means each region's database namespace."""
     objects = []
     for region in REGIONS:
         spec = policy_spec(region)
         if kind == "NetworkPolicy":
-            for mode, side in (("ingress", "source"), ("egress", "destination")):
-                spec[mode] = [rule | {side: {"namespaceSelector": "all()", **rule[side]}} for rule in spec[mode]]
+            for direction, side in (("ingress", "source"), ("egress", "destination")):
+                spec[direction] = [
+                    rule | {side: {"namespaceSelector": "all()", **rule[side]}} for rule in spec[direction]
+                ]
         else:
             anywhere = [{"key": "io.kubernetes.pod.namespace", "operator": "Exists"}]
             ports = [{"ports": [{"port": str(port), "protocol": "TCP"} for port in (SQL, CONSOLE)]}]
@@ -341,12 +343,12 @@ def namespaced(kind, *namespaces):
                 "egress": [{"toEndpoints": peers, "toPorts": ports}],
             }
         for namespace in namespaces:
-            written = policy_object(region, spec, kind=kind)
-            document = json.loads(written.document)
+            original = policy_object(region, spec, kind=kind)
+            document = json.loads(original.document)
             document["metadata"]["namespace"] = namespace or region
             if kind == "CiliumNetworkPolicy":
                 document["apiVersion"] = "cilium.io/v2"
-            objects.append(replace(written, namespace=namespace or region, document=json.dumps(document)))
+            objects.append(replace(original, namespace=namespace or region, document=json.dumps(document)))
     return replace(policies(), objects=tuple(objects))
 
 
@@ -354,7 +356,7 @@ NAMESPACED = {"NetworkPolicy": PLAN, "CiliumNetworkPolicy": replace(PLAN, cni=Cn
 
 
 def nobody_stops_the_trial():
-    """Everything gets through to and from pods of the trial; the database's own are closed to strangers."""
+    """Return probe results in which policy applies to workload pods but not to test pods."""
     facts = change(
         enforcement(),
         "trials",
@@ -367,48 +369,51 @@ def nobody_stops_the_trial():
 
 @pytest.mark.parametrize("kind", NAMESPACED)
 @pytest.mark.parametrize("judge", [*KEEPING_OUT, judge_new_connections])
-def test_pods_that_other_objects_police_say_nothing_of_the_database(judge, kind):
+def test_unrepresentative_pods_are_inconclusive(judge, kind):
     verdict = judge(NAMESPACED[kind], namespaced(kind, ""), nobody_stops_the_trial())
     assert verdict.outcome is Outcome.INCONCLUSIVE
-    assert f"allow it for pods of the trial, in namespace {PROBES}, and deny it for the database's" in verdict.observed
-    assert "give the trial's namespace the same policies" in verdict.observed
+    assert f"allows it for test pods in namespace {PROBES} but denies it for database pods" in verdict.observed
+    assert "copy the policies to the test namespace" in verdict.observed
 
 
 @pytest.mark.parametrize("kind", NAMESPACED)
 @pytest.mark.parametrize("judge", [*KEEPING_OUT, judge_new_connections])
-def test_pods_that_copies_of_the_policies_police_do(judge, kind):
-    said = namespaced(kind, "", PROBES)
-    assert judge(NAMESPACED[kind], said, enforcement()).outcome is Outcome.MET
-    assert judge(NAMESPACED[kind], said, nobody_stops_the_trial()).outcome is Outcome.VIOLATED
+def test_copied_policies_make_pods_representative(judge, kind):
+    policy_facts = namespaced(kind, "", PROBES)
+    assert judge(NAMESPACED[kind], policy_facts, enforcement()).outcome is Outcome.MET
+    assert judge(NAMESPACED[kind], policy_facts, nobody_stops_the_trial()).outcome is Outcome.VIOLATED
 
 
-def test_a_database_that_takes_its_own_only_may_turn_the_trial_away():
+def test_namespace_restricted_peers_are_inconclusive():
     spec = policy_spec(WEST)
-    own = {"selector": SELECTOR, "namespaceSelector": f"projectcalico.org/name in {{{', '.join(map(repr, REGIONS))}}}"}
-    spec["ingress"][0] |= {"source": own}
-    said = replace(policies(), objects=(*policies().objects[:2], policy_object(WEST, spec)))
-    turned_away = silenced(enforcement(), role(EAST), role(WEST), SQL)
-    verdict = judge_database_ports(PLAN, said, turned_away)
+    source = {
+        "selector": SELECTOR,
+        "namespaceSelector": f"projectcalico.org/name in {{{', '.join(map(repr, REGIONS))}}}",
+    }
+    spec["ingress"][0] |= {"source": source}
+    policy_facts = replace(policies(), objects=(*policies().objects[:2], policy_object(WEST, spec)))
+    dropped = silenced(enforcement(), role(EAST), role(WEST), SQL)
+    verdict = judge_database_ports(PLAN, policy_facts, dropped)
     assert verdict.outcome is Outcome.INCONCLUSIVE
-    assert "deny it for pods of the trial" in verdict.observed
+    assert "denies it for test pods" in verdict.observed
 
 
-def test_a_policy_that_knows_the_database_by_another_label_does_not_know_the_trial():
+def test_selection_by_other_label_is_inconclusive():
     chart = (("app.kubernetes.io/name", "cockroachdb"),)
-    said = policies()
+    policy_facts = policies()
     pods = tuple(
         replace(pod, labels=(*pod.labels, *chart)) if pod.name.startswith("cockroachdb") else pod
-        for pod in said.endpoints
+        for pod in policy_facts.endpoints
     )
     by_chart = [
         policy_object(region, policy_spec(region) | {"selector": "app.kubernetes.io/name == 'cockroachdb'"})
         for region in REGIONS
     ]
-    said = replace(said, endpoints=pods, objects=tuple(by_chart))
-    assert judge_strangers(PLAN, said, nobody_stops_the_trial()).outcome is Outcome.INCONCLUSIVE
+    policy_facts = replace(policy_facts, endpoints=pods, objects=tuple(by_chart))
+    assert judge_strangers(PLAN, policy_facts, nobody_stops_the_trial()).outcome is Outcome.INCONCLUSIVE
 
 
 @pytest.mark.parametrize("judge", KEEPING_OUT)
-def test_whether_the_trial_is_like_the_database_must_be_known(judge):
-    said = replace(policies(), gaps=(Gap(EAST, "objects of network policy", "forbidden", ("objects",)),))
-    assert judge(PLAN, said, enforcement()).outcome is Outcome.INCONCLUSIVE
+def test_unread_policies_are_inconclusive(judge):
+    policy_facts = replace(policies(), gaps=(Gap(EAST, "objects of network policy", "forbidden", ("objects",)),))
+    assert judge(PLAN, policy_facts, enforcement()).outcome is Outcome.INCONCLUSIVE

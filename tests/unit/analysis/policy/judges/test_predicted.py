@@ -1,4 +1,4 @@
-"""NET-POL by what objects and labels say: what turns each requirement, and what must be known before it is met."""
+"""Tests for the NET-POL judges that use policy objects and labels."""
 
 import json
 from dataclasses import replace
@@ -61,13 +61,13 @@ def member(fact):
 
 
 @pytest.mark.parametrize("judge", JUDGES)
-def test_what_is_as_planned_is_met(judge):
+def test_conforming_policies_are_met(judge):
     verdict = judged(judge, policies())
     assert verdict.outcome is Outcome.MET, verdict
 
 
 @pytest.mark.parametrize("judge", JUDGES)
-def test_what_could_not_be_read_leaves_it_open(judge):
+def test_read_error_is_inconclusive(judge):
     gap = Gap(EAST, "globalnetworkpolicies", "forbidden", (PARTS[judge],))
     facts = without(policies(), PARTS[judge], in_east)
     verdict = judged(judge, replace(facts, gaps=(gap,)))
@@ -76,14 +76,14 @@ def test_what_could_not_be_read_leaves_it_open(judge):
 
 
 class TestLabels:
-    def test_a_pod_without_its_label(self):
+    def test_label_missing_on_pod(self):
         facts = change(policies(), "endpoints", member, labels=(("app", "cockroachdb"),))
         verdict = judge_labels(PLAN, facts)
         assert verdict.outcome is Outcome.VIOLATED
         assert verdict.findings[0].subject == f"{EAST}/cockroachdb-1"
         assert "no label geography" in verdict.observed
 
-    def test_a_label_that_only_the_living_pods_have(self):
+    def test_label_missing_in_template(self):
         facts = change(
             policies(),
             "endpoints",
@@ -95,26 +95,26 @@ class TestLabels:
         assert verdict.findings[0].subject.startswith("the template of")
         assert EAST in verdict.findings[0].subject
 
-    def test_another_regions_label(self):
+    def test_wrong_region_label(self):
         facts = change(policies(), "endpoints", member, labels=(("app", "cockroachdb"), ("geography", WEST)))
         assert f"geography={WEST}" in judge_labels(PLAN, facts).observed
 
-    def test_a_template_that_could_not_be_read_leaves_it_open(self):
+    def test_unread_template_is_inconclusive(self):
         assert (
             outcome(judge_labels, change(policies(), "endpoints", member, template_labels=None)) is Outcome.INCONCLUSIVE
         )
 
-    def test_a_region_without_pods_leaves_it_open(self):
+    def test_region_without_pods_is_inconclusive(self):
         facts = without(policies(), "endpoints", in_east)
         assert outcome(judge_labels, facts) is Outcome.INCONCLUSIVE
 
-    def test_where_clusters_tell_regions_apart_no_label_is_asked_for(self):
+    def test_no_region_label_is_not_applicable(self):
         plan = replace(PLAN, policy=replace(PLAN.policy, region_label=""))
         assert outcome(judge_labels, policies(), plan) is Outcome.NOT_APPLICABLE
 
 
 class TestAdmission:
-    def test_a_refused_object(self):
+    def test_rejected_object(self):
         facts = change(
             policies(), "admissions", in_east, accepted=False, message='strict decoding: unknown field "spec.tier"'
         )
@@ -122,35 +122,35 @@ class TestAdmission:
         assert verdict.outcome is Outcome.VIOLATED
         assert "spec.tier" in verdict.observed
 
-    def test_a_dropped_field(self):
+    def test_dropped_field(self):
         verdict = judge_admission(change(policies(), "admissions", in_east, dropped=("spec.egresss",)))
         assert verdict.outcome is Outcome.VIOLATED
         assert "spec.egresss dropped" in verdict.observed
 
-    def test_an_object_that_was_not_offered_leaves_it_open(self):
+    def test_missing_dry_run_is_inconclusive(self):
         assert outcome(judge_admission, without(policies(), "admissions", in_east)) is Outcome.INCONCLUSIVE
 
-    def test_an_answer_that_could_not_be_had_leaves_it_open(self):
+    def test_failed_dry_run_is_inconclusive(self):
         assert (
             outcome(judge_admission, change(policies(), "admissions", in_east, accepted=None)) is Outcome.INCONCLUSIVE
         )
 
 
 class TestRemoteEndpoints:
-    def test_an_engine_that_knows_its_own_pods_only(self):
+    def test_no_remote_source(self):
         facts = without(policies(), "remotes", lambda fact: (fact.region, fact.remote) == (EAST, WEST))
         verdict = judge_remote_endpoints(PLAN, facts)
         assert verdict.outcome is Outcome.VIOLATED
         assert verdict.findings[0].subject == f"engine of {EAST}, pods of {WEST}"
 
-    def test_a_federation_out_of_sync(self):
+    def test_federation_out_of_sync(self):
         facts = change(policies(), "remotes", in_east, in_sync=False, detail="401 Unauthorized")
         verdict = judge_remote_endpoints(PLAN, facts)
         assert verdict.outcome is Outcome.VIOLATED
         assert "401" in verdict.observed
         assert verdict.layer is Layer.CONTROL
 
-    def test_a_pod_that_moved_out_of_a_network_set(self):
+    def test_network_set_lacks_pod(self):
         nets = tuple(IPv4Network(address(WEST, number)) for number in (50, 51, 71))
         facts = change(
             policies(),
@@ -164,17 +164,17 @@ class TestRemoteEndpoints:
         assert verdict.outcome is Outcome.VIOLATED
         assert "cockroachdb-2" in verdict.observed
 
-    def test_a_network_set_for_each_pod_is_as_good_as_one_for_all(self):
-        one = next(fact for fact in policies().remotes if (fact.region, fact.remote) == (EAST, WEST))
+    def test_per_pod_network_sets_are_merged(self):
+        view = next(fact for fact in policies().remotes if (fact.region, fact.remote) == (EAST, WEST))
         sets = tuple(
-            replace(one, source="network-set", in_sync=None, networks=(IPv4Network(address(WEST, number)),))
+            replace(view, source="network-set", in_sync=None, networks=(IPv4Network(address(WEST, number)),))
             for number in (50, 51, 52)
         )
-        rest = tuple(fact for fact in policies().remotes if fact != one)
+        rest = tuple(fact for fact in policies().remotes if fact != view)
         assert outcome(judge_remote_endpoints, replace(policies(), remotes=(*rest, *sets))) is Outcome.MET
         assert outcome(judge_remote_endpoints, replace(policies(), remotes=(*rest, *sets[1:]))) is Outcome.VIOLATED
 
-    def test_an_address_of_a_network_set_that_is_anothers_now(self):
+    def test_network_set_lists_reassigned_address(self):
         nets = tuple(IPv4Network(address(WEST, number)) for number in (50, 51, 52, 71))
         facts = change(
             policies(),
@@ -188,25 +188,25 @@ class TestRemoteEndpoints:
         assert verdict.outcome is Outcome.VIOLATED
         assert "web/other" in verdict.observed
 
-    def test_agents_that_hold_no_pod_of_a_cluster_do_not_know_it(self):
+    def test_ipcache_lacks_remote_pods(self):
         facts = change(policies(), "remotes", in_east, source="identity", node="node-1", networks=())
         verdict = judge_remote_endpoints(PLAN, facts)
         assert verdict.outcome is Outcome.VIOLATED
         assert "identity on node-1 lacks cockroachdb-0" in verdict.observed
 
-    def test_an_engine_that_does_not_tell_leaves_it_open(self):
+    def test_missing_sync_status_is_inconclusive(self):
         facts = change(policies(), "remotes", in_east, in_sync=None, networks=())
         assert outcome(judge_remote_endpoints, facts) is Outcome.INCONCLUSIVE
 
 
-class TestPresent:
-    def test_a_cluster_without_a_policy(self):
+class TestCoverage:
+    def test_cluster_without_policy(self):
         verdict = judge_present(PLAN, without(policies(), "objects", in_east))
         assert verdict.outcome is Outcome.VIOLATED
         assert verdict.findings[0].subject == f"cluster {EAST}"
-        assert "no policy in it at all" in verdict.observed
+        assert "has no enforced policy" in verdict.observed
 
-    def test_the_policy_of_another_region(self):
+    def test_policy_of_another_region(self):
         objects = tuple(
             policy_object(EAST, policy_spec(WEST)) if in_east(item) else item for item in policies().objects
         )
@@ -214,7 +214,7 @@ class TestPresent:
         assert verdict.outcome is Outcome.VIOLATED
         assert f"selects the labels of {WEST}" in verdict.observed
 
-    def test_a_policy_of_one_direction(self):
+    def test_ingress_only_policy(self):
         spec = policy_spec(EAST) | {"types": ["Ingress"]}
         objects = tuple(policy_object(EAST, spec) if in_east(item) else item for item in policies().objects)
         verdict = judge_present(PLAN, replace(policies(), objects=objects))
@@ -223,7 +223,7 @@ class TestPresent:
 
 
 def edited(change_spec):
-    """The policies with the spec of the one in EAST changed."""
+    """Return the policies with the spec in EAST modified."""
     spec = policy_spec(EAST)
     change_spec(spec)
     objects = tuple(policy_object(EAST, spec) if in_east(item) else item for item in policies().objects)
@@ -240,13 +240,13 @@ class TestSatisfiable:
         assert verdict.findings[0].subject == f"{EAST}: gnp/crdb-geography-isolation"
         assert outcome(judge_matching, facts) is Outcome.MET
 
-    def test_what_is_never_asked_is_told_beside(self):
+    def test_inactive_direction_only_warns(self):
         facts = edited(lambda spec: spec.update(types=["Ingress"]))
         verdict = judge_satisfiable(PLAN, facts)
         assert verdict.outcome is Outcome.MET
-        assert any("egress/0 never decides anything" in warning for warning in verdict.warnings)
+        assert any("egress/0 has no effect" in warning for warning in verdict.warnings)
 
-    def test_two_values_in_an_expression_of_cilium(self):
+    def test_contradictory_cilium_expressions(self):
         def both(region, document):
             peer = document["spec"]["ingress"][0]["fromEndpoints"][0]
             peer["matchExpressions"] = [
@@ -258,26 +258,26 @@ class TestSatisfiable:
 
 
 class TestMatching:
-    def test_a_rule_about_nobody(self):
+    def test_unmatched_rule(self):
         facts = edited(lambda spec: spec["egress"][2]["destination"].update(selector="app == 'cockroach'"))
         verdict = judge_matching(PLAN, facts)
         assert verdict.outcome is Outcome.VIOLATED
         assert 'nobody has app == "cockroach"' in verdict.observed
         assert outcome(judge_satisfiable, facts) is Outcome.MET
 
-    def test_a_policy_about_nobody(self):
+    def test_unmatched_policy(self):
         facts = edited(lambda spec: spec.update(selector="app == 'cockroach'"))
         assert "selects no endpoint" in judge_matching(PLAN, facts).observed
 
-    def test_pods_that_lost_their_labels_are_matched_by_nothing(self):
+    def test_unlabelled_database_pods(self):
         facts = change(policies(), "endpoints", lambda pod: pod.name.startswith("cockroachdb"), labels=())
         assert outcome(judge_matching, facts) is Outcome.VIOLATED
 
-    def test_a_role_of_the_intent_need_not_have_come_yet(self):
+    def test_declared_role_needs_no_pods(self):
         facts = without(policies(), "endpoints", lambda pod: pod.name in ("front", "etcd-0"))
         assert outcome(judge_matching, facts) is Outcome.MET
 
-    def test_a_policy_of_cilium_about_nobody(self):
+    def test_unmatched_cilium_policy(self):
         def misspell(region, document):
             document["spec"]["endpointSelector"]["matchLabels"]["app"] = "cockroach"
 
@@ -287,7 +287,7 @@ class TestMatching:
 
 
 def cilium(edit=lambda region, document: None, kind="CiliumClusterwideNetworkPolicy"):
-    """The lab's own policies of its Cilium profile, edited."""
+    """Return the policies of the lab's Cilium profile, modified by `edit`."""
     objects = []
     for region in AZURE.regions:
         document = json.loads(json.dumps(isolation_policy(AZURE, region)))
@@ -308,47 +308,47 @@ def unsay(key):
 
 
 class TestSelfTest:
-    def test_the_published_sample_is_read_for_what_it_is(self):
+    def test_sample_denies_all(self):
         verdict = judge_sample()
         assert verdict.outcome is Outcome.MET
         assert verdict.examined == 4
         assert "4 of 4 rules dead" in verdict.warnings[0]
 
-    def test_a_reader_that_takes_it_for_something_else_is_told(self):
-        reading = read_sample()
-        assert judge_sample(replace(reading, dead=reading.dead[1:])).outcome is Outcome.VIOLATED
+    def test_wrong_analysis_is_violated(self):
+        result = read_sample()
+        assert judge_sample(replace(result, dead=result.dead[1:])).outcome is Outcome.VIOLATED
 
 
 class TestScopes:
     JUDGES = ((judge_clusters_named, "policy.cluster"), (judge_namespaces_named, "pod.namespace"))
 
     @pytest.mark.parametrize(("judge", "key"), JUDGES)
-    def test_peers_that_say_it_are_met(self, judge, key):
+    def test_explicit_scope_is_met(self, judge, key):
         verdict = judge(AZURE.plan, cilium())
         assert verdict.outcome is Outcome.MET, verdict
         assert verdict.examined
 
     @pytest.mark.parametrize(("judge", "key"), JUDGES)
-    def test_peers_that_do_not_say_it(self, judge, key):
+    def test_implicit_scope_is_violated(self, judge, key):
         verdict = judge(AZURE.plan, cilium(unsay(key)))
         assert verdict.outcome is Outcome.VIOLATED
         assert "ingress rule 1" in verdict.findings[0].subject
 
     @pytest.mark.parametrize(("judge", "key"), JUDGES)
-    def test_without_objects_nothing_is_said(self, judge, key):
+    def test_no_policies_is_inconclusive(self, judge, key):
         assert outcome(judge, replace(cilium(), objects=()), AZURE.plan) is Outcome.INCONCLUSIVE
 
     @pytest.mark.parametrize(("judge", "key"), JUDGES)
-    def test_other_meshes_have_no_such_defaults(self, judge, key):
+    def test_other_cni_is_not_applicable(self, judge, key):
         assert outcome(judge, policies()) is Outcome.NOT_APPLICABLE
 
-    def test_what_is_left_out_is_told_with_what_it_means_there(self):
+    def test_reports_effective_default_scope(self):
         facts = replace(
             cilium(unsay("policy.cluster")), settings=((AZURE.regions[0].name, "policy-default-local-cluster", "true"),)
         )
-        assert "the own cluster only" in judge_clusters_named(AZURE.plan, facts).observed
+        assert "the local cluster only" in judge_clusters_named(AZURE.plan, facts).observed
 
-    def test_a_cluster_that_there_is_not(self):
+    def test_unknown_cluster(self):
         def misspell(region, document):
             rows = document["spec"]["ingress"][0]["fromEndpoints"][0]["matchExpressions"]
             next(row for row in rows if row["key"].endswith("policy.cluster"))["values"][0] += "x"
@@ -356,7 +356,7 @@ class TestScopes:
         assert outcome(judge_clusters_named, cilium(misspell), AZURE.plan) is Outcome.VIOLATED
 
 
-def test_what_one_cluster_enforces_says_nothing_of_policies_that_are_there():
+def test_coverage_ignores_enforcement_mode():
     first = AZURE.regions[0].name
     facts = replace(cilium(), settings=((first, "enable-policy", "never"),))
     assert outcome(judge_present, facts, AZURE.plan) is Outcome.MET
@@ -364,13 +364,13 @@ def test_what_one_cluster_enforces_says_nothing_of_policies_that_are_there():
     assert [world.options_of(region.name).enforcement_mode for region in AZURE.regions[:2]] == ["never", "default"]
 
 
-def test_an_admission_of_a_namespaced_object_is_told_by_namespace():
-    told = Admission(EAST, "NetworkPolicy", "web", "front", False, message="no")
-    verdict = judge_admission(replace(policies(), admissions=(*policies().admissions, told)))
+def test_admission_subject_includes_namespace():
+    admission = Admission(EAST, "NetworkPolicy", "web", "front", False, message="no")
+    verdict = judge_admission(replace(policies(), admissions=(*policies().admissions, admission)))
     assert verdict.findings[0].subject == f"{EAST}: NetworkPolicy web/front"
 
 
-def test_a_selector_is_not_called_unmatched_while_pods_are_unread():
+def test_unmatched_selector_with_unread_pods_is_inconclusive():
     facts = policies()
     unread = replace(facts, endpoints=facts.endpoints[:1], gaps=(Gap(WEST, "pods", "timed out", ("endpoints",)),))
     assert judge_matching(PLAN, replace(unread, gaps=())).outcome is Outcome.VIOLATED

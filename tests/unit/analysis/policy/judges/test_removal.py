@@ -1,4 +1,4 @@
-"""NET-POL-017 over made-up connections."""
+"""Tests for the policy deletion judge (NET-POL-017)."""
 
 from functools import partial
 from itertools import product
@@ -28,8 +28,8 @@ uncontrolled = partial(stopped, control=False)
 
 
 def judged(stages, target, regions=REGIONS):
-    """One flow goes through those stages, beside healthy ones between all regions."""
-    pairs = [(stranger(here), role(there, CLIENT)) for here, there in product(regions, repeat=2)]
+    """Judge one flow with the given stages, along with healthy flows between all regions."""
+    pairs = [(stranger(local), role(remote, CLIENT)) for local, remote in product(regions, repeat=2)]
     trials = (
         (*(healthy(*pair, SQL) for pair in pairs), stage(stranger(EAST), target, SQL))
         for healthy, stage in zip(HEALTHY, stages, strict=True)
@@ -52,7 +52,7 @@ def test_before_during_and_after(stages, outcome):
     assert judged(stages, stranger(WEST)) is outcome
 
 
-def test_what_a_policy_of_the_user_denies_is_no_violation():
+def test_denial_by_existing_policy_is_inconclusive():
     assert judged((stopped, stopped, stopped), role(WEST)) is Outcome.INCONCLUSIVE
 
 

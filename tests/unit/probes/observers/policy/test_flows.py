@@ -1,4 +1,4 @@
-"""A second try can clear up a doubt, and never takes back what was seen to get through."""
+"""Tests for the retry rules of flow probes."""
 
 from dataclasses import replace
 from ipaddress import IPv4Address
@@ -15,32 +15,32 @@ DENIED = FlowTrial(0, 1, "TCP", 5432, ProbeOutcome.DROPPED, Way.DIRECT, received
 
 
 @pytest.fixture
-def counted(monkeypatch):
-    """The trial that counts, of a flow that would go in these ways, one after the other."""
+def final_trial(monkeypatch):
+    """Return a function that gives the recorded trial for a sequence of attempts."""
 
-    def of(flow, *tries):
-        answers = iter(tries)
-        monkeypatch.setattr(flows, "_try_once", lambda *_, **__: Tried((next(answers),)))
+    def probe(flow, *tries):
+        results = iter(tries)
+        monkeypatch.setattr(flows, "_try_once", lambda *_, **__: Tried((next(results),)))
         return try_flows(None, SIDES, [flow]).trials[0]
 
-    return of
+    return probe
 
 
 @pytest.mark.parametrize(
     ("outcome", "received"),
     [(ProbeOutcome.OPEN, True), (ProbeOutcome.DROPPED, True), (ProbeOutcome.REFUSED, None)],
-    ids=["answered", "heard by the listener", "refused by the target itself"],
+    ids=["open", "received by the listener", "refused by the target itself"],
 )
-def test_a_forbidden_flow_that_got_through_stands_though_its_control_failed(counted, outcome, received):
+def test_passed_undeclared_flow_is_not_retried(final_trial, outcome, received):
     leak = replace(DENIED, outcome=outcome, received=received, control=False)
-    assert counted(FORBIDDEN, leak, DENIED) == leak
+    assert final_trial(FORBIDDEN, leak, DENIED) == leak
 
 
-def test_a_silence_whose_control_failed_is_tried_again_and_says_so(counted):
-    assert counted(FORBIDDEN, replace(DENIED, control=False), DENIED) == replace(DENIED, detail="(tried twice)")
+def test_retries_after_failed_control(final_trial):
+    assert final_trial(FORBIDDEN, replace(DENIED, control=False), DENIED) == replace(DENIED, detail="(retried)")
 
 
-def test_a_flow_that_must_pass_is_tried_again_when_only_its_answer_was_lost(counted):
-    unanswered = replace(DENIED, received=True)
-    answered = replace(unanswered, outcome=ProbeOutcome.OPEN)
-    assert counted(replace(FORBIDDEN, must_pass=True), unanswered, answered).outcome is ProbeOutcome.OPEN
+def test_retries_allowed_flow_after_lost_response(final_trial):
+    response_lost = replace(DENIED, received=True)
+    succeeded = replace(response_lost, outcome=ProbeOutcome.OPEN)
+    assert final_trial(replace(FORBIDDEN, must_pass=True), response_lost, succeeded).outcome is ProbeOutcome.OPEN

@@ -1,4 +1,4 @@
-"""Who tries what under policy: everything that matters is tried, and a silence always has controls."""
+"""Tests for the coverage and positive controls of the policy test matrix."""
 
 from ipaddress import IPv4Address
 
@@ -26,12 +26,14 @@ POLICY = PolicyPlan(
 DOORS = (("TCP", 8080), ("TCP", 26257), ("TCP", ARBITRARY), ("TCP", 2379), ("UDP", 26257))
 
 
-def side(region, party, role="", node="n1", doors=DOORS, name=""):
+def side(region, kind, role="", node="n1", listeners=DOORS, name=""):
     address = IPv4Address("127.0.0.1")
-    name = name or f"{region}-{role or party.value}-{node}"
-    pod = ProbePod(region, node, "meshproof", name, party is Party.NODE, address, 1, 1)
-    own = pod if doors or party is Party.NODE else None
-    return Side(Participant(region, party, name, address, role, node, listening=doors), own, identity=pod.identity)
+    name = name or f"{region}-{role or kind.value}-{node}"
+    pod = ProbePod(region, node, "meshproof", name, kind is Party.NODE, address, 1, 1)
+    agent_pod = pod if listeners or kind is Party.NODE else None
+    return Side(
+        Participant(region, kind, name, address, role, node, listening=listeners), agent_pod, identity=pod.identity
+    )
 
 
 def a_region(name):
@@ -42,100 +44,100 @@ def a_region(name):
         side(name, Party.ROLE, "client", "n1"),
         side(name, Party.ROLE, "client", "n2"),
         side(name, Party.ROLE, "store", "n2"),
-        side(name, Party.NODE, node="n1", doors=()),
-        side(name, Party.MEMBER, "database", doors=()),
-        side(name, Party.MEMBER, "store", doors=()),
-        side(name, Party.DNS, doors=()),
-        side(name, Party.API_SERVER, doors=()),
+        side(name, Party.NODE, node="n1", listeners=()),
+        side(name, Party.MEMBER, "database", listeners=()),
+        side(name, Party.MEMBER, "store", listeners=()),
+        side(name, Party.DNS, listeners=()),
+        side(name, Party.API_SERVER, listeners=()),
     ]
 
 
 @pytest.fixture
-def scene():
-    outside = side("", Party.OUTSIDE, doors=(), name="port 80")
+def matrix():
+    outside = side("", Party.OUTSIDE, listeners=(), name="port 80")
     return Scene(POLICY, services_routed=True, sides=(*a_region("east"), *a_region("west"), outside))
 
 
-def ends(scene, flow):
-    here, there = scene.sides[flow.source].participant, scene.sides[flow.target].participant
-    return (here.party, here.role, here.region), (there.party, there.role, there.region)
+def ends(matrix, flow):
+    sender, receiver = matrix.sides[flow.source].participant, matrix.sides[flow.target].participant
+    return (sender.party, sender.role, sender.region), (receiver.party, receiver.role, receiver.region)
 
 
-def test_every_flow_is_tried_once_and_whoever_must_be_stopped_has_controls(scene):
-    flows = scene.flows()
+def test_flows_are_unique_and_denials_have_controls(matrix):
+    flows = matrix.flows()
     assert len(flows) == len(set(flows))
     assert all(flow.must_pass != bool(flow.controls) for flow in flows)
 
 
-def test_controls_are_flows_that_policy_lets_pass_or_is_not_about(scene):
-    for flow in scene.flows():
+def test_controls_are_allowed_or_unrestricted(matrix):
+    for flow in matrix.flows():
         for control in flow.controls:
-            (_, source, _), (party, target, _) = ends(scene, control)
-            policed = "database" in (source, target) and party is not Party.OUTSIDE
-            assert control.must_pass or not policed, ends(scene, control)
+            (_, source, _), (kind, target, _) = ends(matrix, control)
+            restricted = "database" in (source, target) and kind is not Party.OUTSIDE
+            assert control.must_pass or not restricted, ends(matrix, control)
 
 
 @pytest.mark.parametrize("source", ["east", "west"])
 @pytest.mark.parametrize("target", ["east", "west"])
-def test_all_pairs_of_parties_are_tried_in_all_pairs_of_regions(scene, source, target):
-    tried = {ends(scene, flow) for flow in scene.flows()}
-    database, stranger = (Party.ROLE, "database"), (Party.STRANGER, "")
-    for here, there in (
+def test_covers_all_peer_kinds_and_regions(matrix, source, target):
+    probed = {ends(matrix, flow) for flow in matrix.flows()}
+    database, no_role = (Party.ROLE, "database"), (Party.STRANGER, "")
+    for sender, receiver in (
         (database, database),
-        (stranger, database),
-        (database, stranger),
+        (no_role, database),
+        (database, no_role),
         ((Party.ROLE, "client"), database),
         (database, (Party.ROLE, "client")),
         (database, (Party.ROLE, "store")),
         ((Party.ROLE, "store"), database),
-        (stranger, (Party.MEMBER, "database")),
+        (no_role, (Party.MEMBER, "database")),
         (database, (Party.MEMBER, "store")),
         (database, (Party.DNS, "")),
         ((Party.NODE, ""), database),
     ):
-        assert ((*here, source), (*there, target)) in tried
+        assert ((*sender, source), (*receiver, target)) in probed
 
 
-def test_what_must_pass_is_what_the_plan_allows(scene):
-    passing = {(*ends(scene, flow), flow.port) for flow in scene.flows() if flow.must_pass and flow.kind == "connect"}
+def test_must_pass_follows_intent(matrix):
+    passing = {(*ends(matrix, flow), flow.port) for flow in matrix.flows() if flow.must_pass and flow.kind == "connect"}
     near = ((Party.ROLE, "database", "east"), (Party.MEMBER, "store", "east"), 2379)
     far = ((Party.ROLE, "database", "east"), (Party.MEMBER, "store", "west"), 2379)
     assert near in passing
     assert far not in passing
 
 
-def test_what_may_be_asked_of_another_role_is_asked_of_real_pods_only(scene):
-    asked = [flow for flow in scene.flows() if ends(scene, flow)[1][:2] == (Party.ROLE, "store")]
-    assert asked
-    assert not any(flow.must_pass or 2379 in {control.port for control in flow.controls} for flow in asked)
+def test_dependencies_are_probed_on_workload_pods(matrix):
+    probed = [flow for flow in matrix.flows() if ends(matrix, flow)[1][:2] == (Party.ROLE, "store")]
+    assert probed
+    assert not any(flow.must_pass or 2379 in {control.port for control in flow.controls} for flow in probed)
 
 
-def test_members_are_only_knocked_at_where_somebody_may(scene):
-    tried = [flow for flow in scene.flows() if scene.sides[flow.target].participant.party is Party.MEMBER]
-    assert {flow.kind for flow in tried} == {"connect"}
-    assert {flow.port for flow in tried} == {26257, 8080, 2379}
+def test_workload_pods_get_only_connects_on_declared_ports(matrix):
+    probed = [flow for flow in matrix.flows() if matrix.sides[flow.target].participant.party is Party.MEMBER]
+    assert {flow.kind for flow in probed} == {"connect"}
+    assert {flow.port for flow in probed} == {26257, 8080, 2379}
 
 
-def test_a_pods_own_node_is_not_tried(scene):
-    for flow in scene.flows():
-        here, there = scene.sides[flow.source].participant, scene.sides[flow.target].participant
-        assert flow.mode is not Way.NODE or (here.region, here.node) != (there.region, there.node)
+def test_skips_local_node(matrix):
+    for flow in matrix.flows():
+        sender, receiver = matrix.sides[flow.source].participant, matrix.sides[flow.target].participant
+        assert flow.mode is not Way.NODE or (sender.region, sender.node) != (receiver.region, receiver.node)
 
 
-def test_fragments_go_both_ways_between_strangers_and_the_database(scene):
-    tried = {
-        (ends(scene, flow)[0][0], ends(scene, flow)[1][0]) for flow in scene.flows() if flow.mode is Way.FRAGMENTED
+def test_fragments_are_sent_in_both_directions(matrix):
+    probed = {
+        (ends(matrix, flow)[0][0], ends(matrix, flow)[1][0]) for flow in matrix.flows() if flow.mode is Way.FRAGMENTED
     }
-    assert tried == {(Party.STRANGER, Party.ROLE), (Party.ROLE, Party.STRANGER)}
+    assert probed == {(Party.STRANGER, Party.ROLE), (Party.ROLE, Party.STRANGER)}
 
 
-def test_without_routed_services_only_the_own_dns_is_asked(scene):
-    alone = Scene(POLICY, services_routed=False, sides=scene.sides)
-    asked = [ends(alone, flow) for flow in alone.flows() if flow.kind.startswith("dns")]
-    assert all(here[2] == there[2] for here, there in asked)
+def test_unrouted_services_skip_remote_dns(matrix):
+    unrouted = Scene(POLICY, services_routed=False, sides=matrix.sides)
+    probed = [ends(unrouted, flow) for flow in unrouted.flows() if flow.kind.startswith("dns")]
+    assert all(sender[2] == receiver[2] for sender, receiver in probed)
 
 
-def test_neighbours_of_open_ports_are_tried_and_so_is_a_spread_of_others():
+def test_probes_adjacent_and_well_known_ports():
     ports = ports_to_try(POLICY)
     assert {8079, 8080, 8081, 26256, 26257, 26258, 22, 53, 443, 6443, 10250} <= set(ports)
     assert list(ports) == sorted(set(ports))

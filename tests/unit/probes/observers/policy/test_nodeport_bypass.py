@@ -1,4 +1,4 @@
-"""Ways around policy by node ports: whom they are tried from, by which nodes, and what shows that they lead on."""
+"""Tests for the flows and controls of the NodePort bypass probe."""
 
 from dataclasses import replace
 from ipaddress import IPv4Address
@@ -22,11 +22,11 @@ POLICY = PolicyPlan(
 )
 
 
-def side(region, party, node, address, role="", node_ports=()):
-    pod = ProbePod(region, node, "meshproof", f"{region}-{role or party.value}", party is Party.NODE)
-    doors = tuple(("TCP", port) for port, _ in node_ports) or (("TCP", SQL),)
-    listening = () if party is Party.NODE else doors
-    participant = Participant(region, party, pod.name, IPv4Address(address), role, node, listening=listening)
+def side(region, kind, node, address, role="", node_ports=()):
+    pod = ProbePod(region, node, "meshproof", f"{region}-{role or kind.value}", kind is Party.NODE)
+    listeners = tuple(("TCP", port) for port, _ in node_ports) or (("TCP", SQL),)
+    listening = () if kind is Party.NODE else listeners
+    participant = Participant(region, kind, pod.name, IPv4Address(address), role, node, listening=listening)
     return Side(participant, pod, node_ports=node_ports)
 
 
@@ -41,56 +41,58 @@ def a_region(name, octet):
 
 
 @pytest.fixture
-def scene():
+def matrix():
     return Scene(POLICY, services_routed=False, sides=(*a_region("east", 1), *a_region("west", 2)))
 
 
-def test_strangers_try_every_port_and_the_database_what_it_may_not_use(scene):
-    tried = {
-        (scene.sides[each.flow.source].participant.party, each.whence, each.flow.port)
-        for each in _detours(scene)
-        if each.whither[0] == "west"
+def test_probes_only_undeclared_flows(matrix):
+    probed = {
+        (matrix.sides[bypass.flow.source].participant.party, bypass.whence, bypass.flow.port)
+        for bypass in _detours(matrix)
+        if bypass.whither[0] == "west"
     }
-    strangers = {(Party.STRANGER, region, port) for region in ("east", "west") for port in (SQL, OTHER)}
-    assert tried == strangers | {(Party.ROLE, "east", OTHER)}
+    no_role = {(Party.STRANGER, region, port) for region in ("east", "west") for port in (SQL, OTHER)}
+    assert probed == no_role | {(Party.ROLE, "east", OTHER)}
 
 
-def test_it_is_knocked_at_all_nodes_of_the_targets_region(scene):
-    tried = {each.flow.through for each in _detours(scene) if each.whither[0] == "west"}
-    assert tried == {(f"10.2.9.{node}", port) for node in (1, 2) for port in (30001, 30002)}
+def test_probes_all_nodes_of_target_region(matrix):
+    probed = {bypass.flow.through for bypass in _detours(matrix) if bypass.whither[0] == "west"}
+    assert probed == {(f"10.2.9.{node}", port) for node in (1, 2) for port in (30001, 30002)}
 
 
-def test_a_silence_means_something_only_where_the_same_node_leads_to_others(scene):
-    for each in _detours(scene):
-        assert each.leads in each.flow.controls
-        assert each.leads.through == (each.flow.through[0], 30003)
-        assert scene.sides[each.leads.source].participant.region == each.whence
+def test_control_uses_same_node(matrix):
+    for bypass in _detours(matrix):
+        assert bypass.leads in bypass.flow.controls
+        assert bypass.leads.through == (bypass.flow.through[0], 30003)
+        assert matrix.sides[bypass.leads.source].participant.region == bypass.whence
 
 
-def test_on_the_targets_own_node_a_client_shows_that_its_port_leads_there(scene):
-    for each in _detours(scene):
-        own = each.whither == (scene.sides[each.flow.target].participant.region, "n1")
-        entrances = [control for control in each.flow.controls if control.through and control is not each.leads]
-        assert {control.target for control in entrances} == ({each.flow.target} if own else set())
+def test_target_node_has_client_control(matrix):
+    for bypass in _detours(matrix):
+        local = bypass.whither == (matrix.sides[bypass.flow.target].participant.region, "n1")
+        client_controls = [
+            control for control in bypass.flow.controls if control.through and control is not bypass.leads
+        ]
+        assert {control.target for control in client_controls} == ({bypass.flow.target} if local else set())
 
 
-def test_without_node_ports_nothing_is_tried(scene):
-    bare = replace(scene, sides=tuple(replace(side, node_ports=()) for side in scene.sides), _places={})
+def test_no_node_ports_means_no_probes(matrix):
+    bare = replace(matrix, sides=tuple(replace(endpoint, node_ports=()) for endpoint in matrix.sides), _indexes={})
     assert not list(_detours(bare))
 
 
 @pytest.mark.parametrize(
-    ("outcome", "unwell", "part"),
+    ("outcome", "unhealthy", "part"),
     [
         (ProbeOutcome.DROPPED, False, "closed-node-ports"),
         (ProbeOutcome.DROPPED, True, "node-ports"),
         (ProbeOutcome.INCONCLUSIVE, False, "node-ports"),
     ],
 )
-def test_node_ports_lead_nowhere_only_if_somebody_who_is_well_has_tried(scene, monkeypatch, outcome, unwell, part):
-    def try_once(_mesh, _sides, tried, **_):
-        trials = tuple(FlowTrial(flow.source, flow.target, "TCP", flow.port, outcome) for flow in tried)
-        return Tried(trials, frozenset(flow.source for flow in tried if unwell))
+def test_closed_node_port_needs_healthy_source(matrix, monkeypatch, outcome, unhealthy, part):
+    def try_once(_mesh, _endpoints, probed, **_):
+        trials = tuple(FlowTrial(flow.source, flow.target, "TCP", flow.port, outcome) for flow in probed)
+        return Tried(trials, frozenset(flow.source for flow in probed if unhealthy))
 
     monkeypatch.setattr("probes.observers.policy.flows._try_once", try_once)
-    assert {gap.parts for gap in try_node_ports(None, scene).gaps} == {(part,)}
+    assert {gap.parts for gap in try_node_ports(None, matrix).gaps} == {(part,)}

@@ -1,4 +1,4 @@
-"""What policy says is read from every cluster and offered to it again; what it does is tried by pods of every role."""
+"""Tests for reading and dry-running policies, and for probing enforcement on loopback."""
 
 import secrets
 import socket
@@ -39,7 +39,7 @@ def named(name, spec=None, **metadata):
     return {"metadata": {"name": name, **metadata}, "spec": spec or {}}
 
 
-# --- what is said -----------------------------------------------------------------------------------------------------
+# Policy objects
 
 
 def pod(name, labels=None, owner=None, phase="Running"):
@@ -55,7 +55,7 @@ OWNER = {"kind": "StatefulSet", "name": "cockroachdb", "controller": True}
 
 
 @pytest.fixture
-def said():
+def api_objects():
     template = {"metadata": {"labels": {"app": "cockroachdb", "geography": "us-east-1"}}}
     return {
         f"{NETWORKING}/networkpolicies": [named("np", {"podSelector": {}}, namespace="web", managedFields=[{}])],
@@ -86,79 +86,79 @@ def said():
     }
 
 
-def test_objects_pods_and_what_gives_them_meaning_are_read(make_mesh, make_cluster, said):
-    cluster = make_cluster("us-east-1", said)
+def test_reads_policies_and_selected_objects(make_mesh, make_cluster, api_objects):
+    cluster = make_cluster("us-east-1", api_objects)
     cluster.update = lambda path, body, **query: body
-    seen = observe_policies(make_mesh(cluster), EMPTY)
-    assert [(one.kind, one.api_version, one.namespace) for one in seen.objects] == [
+    facts = observe_policies(make_mesh(cluster), EMPTY)
+    assert [(item.kind, item.api_version, item.namespace) for item in facts.objects] == [
         ("NetworkPolicy", "networking.k8s.io/v1", "web"),
         ("GlobalNetworkPolicy", "crd.projectcalico.org/v1", ""),
     ]
-    assert "managedFields" not in seen.objects[0].document
-    (endpoint,) = seen.endpoints
+    assert "managedFields" not in facts.objects[0].document
+    (endpoint,) = facts.endpoints
     assert endpoint.template_labels == (("app", "cockroachdb"), ("geography", "us-east-1"))
     assert endpoint.ports == (("sql", "TCP", 26257),)
-    assert seen.namespaces[0].labels == (("team", "data"),)
-    assert [account.name for account in seen.accounts] == ["cockroachdb"]
-    assert seen.settings == (("us-east-1", "defaultEndpointToHostAction", "Accept"),)
-    assert seen.services == (
+    assert facts.namespaces[0].labels == (("team", "data"),)
+    assert [account.name for account in facts.accounts] == ["cockroachdb"]
+    assert facts.settings == (("us-east-1", "defaultEndpointToHostAction", "Accept"),)
+    assert facts.services == (
         NamedService("us-east-1", "us-east-1", "db", (), (("app", "db"),), None, (("TCP", 1, "1"),)),
         NamedService("us-east-1", "default", "kubernetes", (), None, IPv4Address("10.96.0.1"), (("TCP", 443, "6443"),)),
     )
-    assert {admission.accepted for admission in seen.admissions} == {True}
-    assert not seen.gaps
+    assert {admission.accepted for admission in facts.admissions} == {True}
+    assert not facts.gaps
 
 
-def test_a_cluster_may_have_policies_of_kubernetes_that_few_have(make_mesh, make_cluster, said):
-    said["/apis/policy.networking.k8s.io/v1alpha2/clusternetworkpolicies"] = [named("admin", {"tier": "Admin"})]
-    cluster, offered = make_cluster("us-east-1", said), []
-    cluster.update = lambda path, body, **query: offered.append(path) or body
-    seen = observe_policies(make_mesh(cluster), EMPTY)
-    assert "ClusterNetworkPolicy" in {one.kind for one in seen.objects}
-    assert "/apis/policy.networking.k8s.io/v1alpha2/clusternetworkpolicies/admin" in offered
+def test_reads_cluster_network_policies(make_mesh, make_cluster, api_objects):
+    api_objects["/apis/policy.networking.k8s.io/v1alpha2/clusternetworkpolicies"] = [named("admin", {"tier": "Admin"})]
+    cluster, submitted = make_cluster("us-east-1", api_objects), []
+    cluster.update = lambda path, body, **query: submitted.append(path) or body
+    facts = observe_policies(make_mesh(cluster), EMPTY)
+    assert "ClusterNetworkPolicy" in {item.kind for item in facts.objects}
+    assert "/apis/policy.networking.k8s.io/v1alpha2/clusternetworkpolicies/admin" in submitted
 
 
-def test_admin_network_policies_are_listed_or_leave_a_gap(make_mesh, make_cluster, said):
+def test_admin_network_policies_are_listed_or_leave_a_gap(make_mesh, make_cluster, api_objects):
     path = "/apis/policy.networking.k8s.io/v1alpha1/adminnetworkpolicies"
-    seen = read_policies(make_mesh(make_cluster("us-east-1", said | {path: [named("guard", {"priority": 1})]})))
-    assert "AdminNetworkPolicy" in {one.kind for one in seen.objects}
+    facts = read_policies(make_mesh(make_cluster("us-east-1", api_objects | {path: [named("guard", {"priority": 1})]})))
+    assert "AdminNetworkPolicy" in {item.kind for item in facts.objects}
     forbidden = ApiError("us-east-1", "GET", 403, "forbidden")
-    seen = read_policies(make_mesh(make_cluster("us-east-1", said | {path: forbidden})))
-    assert [gap.parts for gap in seen.gaps] == [("objects",)]
+    facts = read_policies(make_mesh(make_cluster("us-east-1", api_objects | {path: forbidden})))
+    assert [gap.parts for gap in facts.gaps] == [("objects",)]
 
 
-def test_a_part_that_may_not_be_read_is_a_gap_of_that_part_alone(make_mesh, make_cluster, said):
-    said["/api/v1/serviceaccounts"] = ApiError("us-east-1", "GET", 403, "forbidden")
-    cluster = make_cluster("us-east-1", said)
+def test_forbidden_part_is_isolated_gap(make_mesh, make_cluster, api_objects):
+    api_objects["/api/v1/serviceaccounts"] = ApiError("us-east-1", "GET", 403, "forbidden")
+    cluster = make_cluster("us-east-1", api_objects)
     cluster.update = lambda path, body, **query: body
-    seen = observe_policies(make_mesh(cluster), EMPTY)
-    assert [gap.parts for gap in seen.gaps] == [("accounts",)]
-    assert len(seen.objects) == 2
+    facts = observe_policies(make_mesh(cluster), EMPTY)
+    assert [gap.parts for gap in facts.gaps] == [("accounts",)]
+    assert len(facts.objects) == 2
 
 
 def policy(document='{"metadata": {"name": "p"}, "spec": {"selector": "all()"}}', **changes):
-    one = PolicyObject("us-east-1", "GlobalNetworkPolicy", "crd.projectcalico.org/v1", "", "p", document)
-    return replace(one, **changes)
+    item = PolicyObject("us-east-1", "GlobalNetworkPolicy", "crd.projectcalico.org/v1", "", "p", document)
+    return replace(item, **changes)
 
 
-def test_policies_are_offered_as_a_strict_dry_run_and_stored_nowhere(make_mesh, make_cluster):
-    cluster, asked = make_cluster("us-east-1"), []
-    cluster.update = lambda path, body, **query: asked.append((path, query)) or body
+def test_uses_strict_dry_run(make_mesh, make_cluster):
+    cluster, requests = make_cluster("us-east-1"), []
+    cluster.update = lambda path, body, **query: requests.append((path, query)) or body
     offer_again(make_mesh(cluster), [policy(), policy(kind="Tier")])
-    assert asked == [(f"{CRD}/globalnetworkpolicies/p", {"dryRun": "All", "fieldValidation": "Strict"})]
+    assert requests == [(f"{CRD}/globalnetworkpolicies/p", {"dryRun": "All", "fieldValidation": "Strict"})]
 
 
-def test_staged_policies_are_offered_like_all_others(make_mesh, make_cluster, said):
-    said[f"{CRD}/stagedglobalnetworkpolicies"] = [named("coming", {"selector": "all()"})]
-    said[f"{CRD}/stagednetworkpolicies"] = [named("coming", {"selector": "all()"}, namespace="web")]
-    cluster = make_cluster("us-east-1", said)
+def test_dry_runs_staged_policies(make_mesh, make_cluster, api_objects):
+    api_objects[f"{CRD}/stagedglobalnetworkpolicies"] = [named("coming", {"selector": "all()"})]
+    api_objects[f"{CRD}/stagednetworkpolicies"] = [named("coming", {"selector": "all()"}, namespace="web")]
+    cluster = make_cluster("us-east-1", api_objects)
     cluster.update = lambda path, body, **query: body
-    seen = observe_policies(make_mesh(cluster), EMPTY)
-    assert "StagedNetworkPolicy" in {one.kind for one in seen.objects}
-    assert judge_admission(seen).outcome is Outcome.MET
+    facts = observe_policies(make_mesh(cluster), EMPTY)
+    assert "StagedNetworkPolicy" in {item.kind for item in facts.objects}
+    assert judge_admission(facts).outcome is Outcome.MET
 
 
-def test_what_was_applied_is_offered_and_what_does_not_come_back_was_dropped(make_mesh, make_cluster):
+def test_detects_field_pruned_from_last_applied(make_mesh, make_cluster):
     applied = '{\\"spec\\": {\\"selector\\": \\"all()\\", \\"typs\\": [\\"Ingress\\"]}}'
     document = f'{{"metadata": {{"name": "p", "annotations": {{"{APPLIED}": "{applied}"}}}}, "spec": {{}}}}'
     cluster = make_cluster("us-east-1")
@@ -168,28 +168,31 @@ def test_what_was_applied_is_offered_and_what_does_not_come_back_was_dropped(mak
 
 
 @pytest.mark.parametrize(("status", "accepted", "gaps"), [(400, False, 0), (422, False, 0), (403, None, 1)])
-def test_a_refusal_is_an_answer_and_a_missing_right_a_gap(make_mesh, make_cluster, status, accepted, gaps):
+def test_distinguishes_rejection_from_rbac_error(make_mesh, make_cluster, status, accepted, gaps):
     def refuse(path, body, **query):
         raise ApiError("us-east-1", "PUT", status, 'strict decoding error: unknown field "spec.typs"')
 
     cluster = make_cluster("us-east-1")
     cluster.update = refuse
-    seen = offer_again(make_mesh(cluster), [policy()])
-    assert seen.admissions[0].accepted is accepted
-    assert [gap.parts for gap in seen.gaps] == [("admissions",)] * gaps
+    facts = offer_again(make_mesh(cluster), [policy()])
+    assert facts.admissions[0].accepted is accepted
+    assert [gap.parts for gap in facts.gaps] == [("admissions",)] * gaps
 
 
-def test_what_is_lost_is_told_by_its_path_and_empty_fields_are_not_missed():
-    offered = {"ingress": [{"ports": [26257]}, {"prots": [1]}], "order": 1, "notes": ""}
-    assert list(lost(offered, {"ingress": [{"ports": [26257]}, {}]}, "spec")) == ["spec.ingress[1].prots", "spec.order"]
+def test_pruned_fields_ignores_empty_values():
+    submitted = {"ingress": [{"ports": [26257]}, {"prots": [1]}], "order": 1, "notes": ""}
+    assert list(lost(submitted, {"ingress": [{"ports": [26257]}, {}]}, "spec")) == [
+        "spec.ingress[1].prots",
+        "spec.order",
+    ]
 
 
-def test_a_policy_of_a_namespace_is_found_there():
-    one = policy(kind="NetworkPolicy", api_version="networking.k8s.io/v1", namespace="web")
-    assert path_of(one) == f"{NETWORKING}/namespaces/web/networkpolicies/p"
+def test_namespaced_policy_path():
+    item = policy(kind="NetworkPolicy", api_version="networking.k8s.io/v1", namespace="web")
+    assert path_of(item) == f"{NETWORKING}/namespaces/web/networkpolicies/p"
 
 
-def test_network_sets_are_known_by_the_region_that_their_addresses_are_of(make_mesh, make_cluster):
+def test_network_sets_are_split_by_region(make_mesh, make_cluster):
     sets = [
         named(
             "others",
@@ -199,23 +202,23 @@ def test_network_sets_are_known_by_the_region_that_their_addresses_are_of(make_m
         named("web", {"nets": ["192.168.64.11"]}, labels={"app": "web"}),
     ]
     cluster = make_cluster("us-east-1", {f"{CRD}/globalnetworksets": sets})
-    (known,) = read_network_sets(cluster, make_mesh(cluster).fleet.plan)
-    assert (known.remote, known.source, len(known.networks)) == ("us-east-2", "network-set", 2)
+    (view,) = read_network_sets(cluster, make_mesh(cluster).fleet.plan)
+    assert (view.remote, view.source, len(view.networks)) == ("us-east-2", "network-set", 2)
 
 
-def test_a_network_set_wider_than_a_region_knows_its_pods(make_mesh, make_cluster):
+def test_wide_network_set_covers_region(make_mesh, make_cluster):
     wide = named("others", {"nets": ["192.168.0.0/16"]}, labels={"app": "cockroachdb"})
     cluster = make_cluster("us-east-1", {f"{CRD}/globalnetworksets": [wide]})
-    (known,) = read_network_sets(cluster, make_mesh(cluster).fleet.plan)
-    assert (known.remote, known.networks) == ("us-east-2", (IPv4Network("192.168.0.0/16"),))
+    (view,) = read_network_sets(cluster, make_mesh(cluster).fleet.plan)
+    assert (view.remote, view.networks) == ("us-east-2", (IPv4Network("192.168.0.0/16"),))
 
 
-# --- what is done, with pods on loopback ------------------------------------------------------------------------------
+# Enforcement, with pods on loopback
 
 
 @pytest.fixture
-def placed(make_mesh, make_cluster):
-    """Two regions with a probe pod each, where nothing is ever stopped and nothing takes time."""
+def loopback_mesh(make_mesh, make_cluster):
+    """Two regions with one probe pod each, no policy enforcement and zero convergence budgets."""
     lists = {"/api/v1/pods": [], "/api/v1/services": []}
     clusters = [make_cluster(region, dict(lists)) for region in ("us-east-1", "us-east-2")]
     run, pods = secrets.token_hex(4), []
@@ -240,76 +243,78 @@ def placed(make_mesh, make_cluster):
     )
     mesh.sweep_width = "none"
     yield mesh, ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", tuple(pods))
-    names = [f"{made['metadata']['name']}-policy" for cluster in clusters for _, made in cluster.created]
+    names = [f"{manifest['metadata']['name']}-policy" for cluster in clusters for _, manifest in cluster.created]
     names += [name for probe in pods for name in (probe.listener_name, f"{probe.name}-policy")]
     clusters[0].local.run(*({"op": "stop", "name": name} for name in names))
 
 
 def without_answers(execute, *args, on_stdout=None, **options):
-    """The double of a pod ends its program's input at once, and so whatever waits for an answer."""
+    """Drop the interactive callback: the fake pod closes the agent's stdin immediately."""
     return execute(*args, **options)
 
 
-def test_flows_are_tried_and_heard_between_pods_of_every_role_which_are_removed_afterwards(placed):
-    mesh, probe_set = placed
-    seen = observe_enforcement(mesh, probe_set)
-    parties = {(one.party, one.role) for one in seen.participants}
-    assert {(Party.ROLE, "database"), (Party.ROLE, "client"), (Party.STRANGER, ""), (Party.DNS, "")} <= parties
-    direct = [trial for trial in seen.trials if trial.mode is Way.DIRECT and trial.protocol in ("TCP", "UDP")]
-    to_doors = [trial for trial in direct if seen.participants[trial.target].listening]
-    assert {trial.outcome for trial in to_doors} == {ProbeOutcome.OPEN}
-    assert {trial.received for trial in to_doors} == {True}
-    assert {trial.control for trial in to_doors} == {True, None}
-    ways = {trial.mode for trial in seen.trials}
-    assert {Way.LABELLED_LATER, Way.AFTER_RESTART, Way.ESTABLISHED, Way.FRAGMENTED} <= ways
-    changed = {(seen.participants[trial.target].region, trial.mode) for trial in seen.trials}
+def test_probes_all_roles_and_deletes_pods(loopback_mesh):
+    mesh, probe_set = loopback_mesh
+    facts = observe_enforcement(mesh, probe_set)
+    kinds = {(item.party, item.role) for item in facts.participants}
+    assert {(Party.ROLE, "database"), (Party.ROLE, "client"), (Party.STRANGER, ""), (Party.DNS, "")} <= kinds
+    direct = [trial for trial in facts.trials if trial.mode is Way.DIRECT and trial.protocol in ("TCP", "UDP")]
+    to_listeners = [trial for trial in direct if facts.participants[trial.target].listening]
+    assert {trial.outcome for trial in to_listeners} == {ProbeOutcome.OPEN}
+    assert {trial.received for trial in to_listeners} == {True}
+    assert {trial.control for trial in to_listeners} == {True, None}
+    modes = {trial.mode for trial in facts.trials}
+    assert {Way.LABELLED_LATER, Way.AFTER_RESTART, Way.ESTABLISHED, Way.FRAGMENTED} <= modes
+    changed = {(facts.participants[trial.target].region, trial.mode) for trial in facts.trials}
     assert {(region, mode) for region in mesh.regions for mode in (Way.LABELLED_LATER, Way.AFTER_RESTART)} <= changed
-    assert all(one.healthy for one in seen.participants)
+    assert all(item.healthy for item in facts.participants)
     cluster = mesh.cluster("us-east-1")
-    worn = [made["metadata"]["labels"] for _, made in cluster.created]
-    assert {"app": "cockroachdb", "geography": "us-east-1"}.items() <= worn[0].items()
-    assert all(labels[deploy.OWNED] == "true" and labels[deploy.RUN] == "run" for labels in worn)
-    assert any("app" not in labels for labels in worn)
-    pods = [(path, made) for path, made in cluster.created if path.endswith("/pods")]
-    assert {f"{path}/{made['metadata']['name']}" for path, made in pods} <= set(cluster.deleted)
-    services = [made for path, made in cluster.created if path.endswith("/services")]
-    owners = {owner["uid"] for made in services for owner in made["metadata"]["ownerReferences"]}
+    label_sets = [manifest["metadata"]["labels"] for _, manifest in cluster.created]
+    assert {"app": "cockroachdb", "geography": "us-east-1"}.items() <= label_sets[0].items()
+    assert all(labels[deploy.OWNED] == "true" and labels[deploy.RUN] == "run" for labels in label_sets)
+    assert any("app" not in labels for labels in label_sets)
+    pods = [(path, manifest) for path, manifest in cluster.created if path.endswith("/pods")]
+    assert {f"{path}/{manifest['metadata']['name']}" for path, manifest in pods} <= set(cluster.deleted)
+    services = [manifest for path, manifest in cluster.created if path.endswith("/services")]
+    owners = {owner["uid"] for manifest in services for owner in manifest["metadata"]["ownerReferences"]}
     assert len(owners) == len(services) > 0
-    assert owners <= {made["metadata"]["uid"] for _, made in pods}
+    assert owners <= {manifest["metadata"]["uid"] for _, manifest in pods}
 
 
-def test_without_leave_to_craft_packets_nobody_poses_as_another(placed):
-    mesh, probe_set = placed
-    seen = observe_enforcement(mesh, probe_set)
-    assert [gap.region for gap in seen.gaps if gap.parts == (NO_DISGUISES,)] == [""]
+def test_spoofing_needs_capture_permission(loopback_mesh):
+    mesh, probe_set = loopback_mesh
+    facts = observe_enforcement(mesh, probe_set)
+    assert [gap.region for gap in facts.gaps if gap.parts == (NO_DISGUISES,)] == [""]
     added = [container["securityContext"]["capabilities"].get("add") for container in containers(mesh)]
     assert set(added) == {None}
 
 
-def test_with_it_a_stranger_of_each_region_sends_as_a_database_pod(placed):
+def test_spoofs_from_each_region(loopback_mesh):
     try:
         socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW).close()
     except PermissionError:
         pytest.skip("crafting needs CAP_NET_RAW")
-    mesh, probe_set = placed
+    mesh, probe_set = loopback_mesh
     mesh.fleet = replace(mesh.fleet, capabilities=mesh.fleet.capabilities | {Capability.PACKET_CAPTURE})
-    seen = observe_enforcement(mesh, probe_set)
-    posed = [trial for trial in seen.trials if trial.mode is Way.SPOOFED]
-    assert [seen.participants[trial.source].party for trial in posed] == [Party.STRANGER] * 2
+    facts = observe_enforcement(mesh, probe_set)
+    spoofed = [trial for trial in facts.trials if trial.mode is Way.SPOOFED]
+    assert [facts.participants[trial.source].party for trial in spoofed] == [Party.STRANGER] * 2
     # Loopback drops nothing.
-    assert {(trial.outcome, trial.received, trial.control) for trial in posed} == {(ProbeOutcome.OPEN, True, True)}
-    assert judge_strangers(mesh.fleet.plan, Policies((), ()), seen).outcome is Outcome.VIOLATED
+    assert {(trial.outcome, trial.received, trial.control) for trial in spoofed} == {(ProbeOutcome.OPEN, True, True)}
+    assert judge_strangers(mesh.fleet.plan, Policies((), ()), facts).outcome is Outcome.VIOLATED
     added = [container["securityContext"]["capabilities"].get("add") for container in containers(mesh)]
     assert added.count(["NET_RAW"]) == 2
 
 
 def containers(mesh):
-    created = [made for region in mesh.regions for path, made in mesh.cluster(region).created if path.endswith("/pods")]
-    return [container for made in created for container in made["spec"]["containers"]]
+    created = [
+        manifest for region in mesh.regions for path, manifest in mesh.cluster(region).created if path.endswith("/pods")
+    ]
+    return [container for manifest in created for container in manifest["spec"]["containers"]]
 
 
-def test_where_no_service_may_be_created_flows_are_tried_all_the_same(placed):
-    mesh, probe_set = placed
+def test_forbidden_service_does_not_stop_probes(loopback_mesh):
+    mesh, probe_set = loopback_mesh
     cluster = mesh.cluster("us-east-1")
     create = cluster.create
 
@@ -319,25 +324,25 @@ def test_where_no_service_may_be_created_flows_are_tried_all_the_same(placed):
         return create(path, body)
 
     cluster.create = refuse
-    seen = observe_enforcement(mesh, probe_set)
-    assert {(gap.region, gap.subject) for gap in seen.gaps if gap.parts == ("node-ports",)} == {
-        ("us-east-1", "node ports")
+    facts = observe_enforcement(mesh, probe_set)
+    assert {(gap.region, gap.subject) for gap in facts.gaps if gap.parts == ("node-ports",)} == {
+        ("us-east-1", "NodePorts")
     }
-    assert not [gap for gap in seen.gaps if "trials" in gap.parts]
+    assert not [gap for gap in facts.gaps if "trials" in gap.parts]
 
 
-@pytest.mark.parametrize(("on_host", "found"), [(False, True), (True, False)])
-def test_pods_in_their_nodes_network_have_no_addresses_of_their_own(make_cluster, on_host, found):
+@pytest.mark.parametrize(("on_host", "has_ipv6"), [(False, True), (True, False)])
+def test_ignores_ipv6_of_host_network_pods(make_cluster, on_host, has_ipv6):
     dual = pod("dual")
     dual["spec"]["hostNetwork"] = on_host
     dual["status"]["podIPs"] = [{"ip": "192.168.0.70"}, {"ip": "fd00::70"}]
     cluster = make_cluster("us-east-1", {"/api/v1/pods": [dual], "/api/v1/services": []})
-    assert _found_in(cluster, None)[1] is found
+    assert _found_in(cluster, None)[1] is has_ipv6
 
 
-def test_without_an_intent_nothing_is_placed(placed):
-    mesh, probe_set = placed
+def test_no_intent_creates_no_pods(loopback_mesh):
+    mesh, probe_set = loopback_mesh
     mesh.fleet = replace(mesh.fleet, plan=replace(mesh.fleet.plan, policy=None))
-    seen = observe_enforcement(mesh, probe_set)
-    assert (seen.trials, len(seen.gaps)) == ((), 1)
+    facts = observe_enforcement(mesh, probe_set)
+    assert (facts.trials, len(facts.gaps)) == ((), 1)
     assert not mesh.cluster("us-east-1").created

@@ -1,4 +1,4 @@
-"""A sweep says of no port that it is closed unless it was tried."""
+"""Tests that a port scan reports only probed ports as closed."""
 
 from ipaddress import IPv4Address
 from types import SimpleNamespace
@@ -25,36 +25,38 @@ def database_pod(region, address):
 
 
 @pytest.fixture
-def swept(monkeypatch):
-    """What is told of two regions, where opening doors for UDP and knocking at them comes to that."""
+def scan(monkeypatch):
+    """Return a function that scans two regions with the given UDP listeners and probe outcome."""
 
-    def of(doors, outcome):
+    def run(listeners, outcome):
         def run_agent(_cluster, _namespace, _pod, operations, **_):
             count = len(operations[1]["batches"][0]["targets"])
             batch = {"count": count, "columns": {"outcome": {"values": [outcome], "index": None}}}
-            streams = {"reached": [SQL], "undecided": [], "seconds": 1.0}
-            return AgentRun((streams, {"batches": [batch], "seconds": 1.0}), "", 0)
+            tcp_result = {"reached": [SQL], "undecided": [], "seconds": 1.0}
+            return AgentRun((tcp_result, {"batches": [batch], "seconds": 1.0}), "", 0)
 
-        monkeypatch.setattr(port_scan, "_open", lambda *_: doors)
+        monkeypatch.setattr(port_scan, "_listen_udp", lambda *_: listeners)
         monkeypatch.setattr(port_scan, "run_agent", run_agent)
         mesh = SimpleNamespace(run_id="run", each=lambda items, _, work: [(item, work(None, item)) for item in items])
-        sides = database_pod("east", "10.1.0.1"), database_pod("west", "10.2.0.1")
-        return sweep(mesh, Scene(POLICY, services_routed=False, sides=sides), SweepWidth.SAMPLE)
+        endpoints = database_pod("east", "10.1.0.1"), database_pod("west", "10.2.0.1")
+        return sweep(mesh, Scene(POLICY, services_routed=False, sides=endpoints), SweepWidth.SAMPLE)
 
-    return of
+    return run
 
 
-@pytest.mark.parametrize("doors", [ProbeError("the exec broke"), ()])
-def test_without_listeners_udp_is_a_gap_and_tcp_is_swept_all_the_same(swept, doors):
-    told = swept(doors, "dropped")
-    assert [each.protocol for each in told.sweeps] == ["TCP", "TCP"]
-    assert {(gap.region, gap.parts) for gap in told.gaps} == {("east", ("sweeps",)), ("west", ("sweeps",))}
+@pytest.mark.parametrize("listeners", [ProbeError("the exec broke"), ()])
+def test_udp_listener_failure_does_not_stop_tcp_sweep(scan, listeners):
+    result = scan(listeners, "dropped")
+    assert [each.protocol for each in result.sweeps] == ["TCP", "TCP"]
+    assert {(gap.region, gap.parts) for gap in result.gaps} == {("east", ("sweeps",)), ("west", ("sweeps",))}
 
 
 @pytest.mark.parametrize(
     ("outcome", "reached", "undecided"), [("dropped", (), ()), ("open", (7,), ()), ("inconclusive", (), (7,))]
 )
-def test_a_datagram_of_unknown_fate_is_not_one_that_was_stopped(swept, outcome, reached, undecided):
-    told = swept((7,), outcome)
-    assert {(each.reached, each.undecided) for each in told.sweeps if each.protocol == "UDP"} == {(reached, undecided)}
-    assert not told.gaps
+def test_classifies_udp_outcomes(scan, outcome, reached, undecided):
+    result = scan((7,), outcome)
+    assert {(each.reached, each.undecided) for each in result.sweeps if each.protocol == "UDP"} == {
+        (reached, undecided)
+    }
+    assert not result.gaps
