@@ -11,7 +11,7 @@ LOCK = .venv/bin/uv pip compile pyproject.toml --quiet --universal --python-vers
 TESTS := tests/
 SWEEP_SAMPLE := --sample 40 --no-database --profile aws-calico --state broken \
 	--requirement NET-ADDR --requirement NET-ROUTE --requirement MESH-CP \
-	--fault stale-peer-address --fault own-service-range-installed --fault second-plugin --fault wrong-block-size
+	--fault stale-peer-address --fault local-service-cidr-in-fib --fault second-plugin --fault wrong-block-size
 # Always cache bytecode: otherwise every run recompiles all its imports.
 unexport PYTHONDONTWRITEBYTECODE
 

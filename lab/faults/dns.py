@@ -239,7 +239,7 @@ def _told(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRegio
             follows=frozenset({"NET-DNS-001", "NET-DNS-003", "NET-POD-008"}),
         ),
         Fault(
-            name="answers-kept-too-long",
+            name="dns-ttl-too-long",
             summary=f"names of {first.name} may be kept for an hour, and {third.name} keeps them",
             layer=Layer.DNS,
             requirement="NET-DNS-011",
@@ -377,7 +377,7 @@ def _answers(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRe
     )
     return (
         Fault(
-            name="absent-names-unanswered",
+            name="nxdomain-dropped",
             summary=f"answers that a name is not there get lost between {third.name} and {second.name}",
             layer=Layer.DNS,
             requirement="NET-DNS-010",
@@ -427,7 +427,7 @@ def _members(region: LabRegion) -> tuple[Fault, ...]:
     last = f"/api/v1/namespaces/{region.name}/pods/cockroachdb-{replicas - 1}"
     return (
         Fault(
-            name="member-at-a-second-address",
+            name="duplicate-pod-record",
             summary=f"a slice that somebody left gives cockroachdb-0 of {region.name} a second address",
             layer=Layer.DNS,
             requirement="NET-DNS-006",
@@ -448,7 +448,7 @@ def _members(region: LabRegion) -> tuple[Fault, ...]:
             confirm=_rolled(region, last, ("spec", "dnsPolicy"), "Default"),
         ),
         Fault(
-            name="member-too-many",
+            name="stale-headless-endpoint",
             summary=f"the headless Service of {region.name} lists an address that no database pod has",
             layer=Layer.DNS,
             requirement="NET-DNS-008",
@@ -491,7 +491,7 @@ def _last_falls_over(region: LabRegion, other: LabRegion) -> Fault:
     refused = _falls_over(region, other)
     return replace(
         refused,
-        name="last-dns-server-falls-over",
+        name="single-dns-server-fails-on-restart",
         summary=f"a single server answers for all of {region.name}, and would not start with its configuration",
         requirement="NET-DNS-014",
         steps=(Patch(region.name, DEPLOYMENT, {"spec": {"replicas": 1}}), *refused.steps),
@@ -501,7 +501,7 @@ def _last_falls_over(region: LabRegion, other: LabRegion) -> Fault:
 
 def _falls_over(region: LabRegion, other: LabRegion) -> Fault:
     return Fault(
-        name="servers-fall-over-on-restart",
+        name="dns-servers-fail-on-restart",
         summary=f"the DNS servers of {region.name} refused their configuration long ago, and would not start with it",
         layer=Layer.DNS,
         requirement="NET-DNS-016",

@@ -52,7 +52,7 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
 def goal_of_a_zone() -> Fault:
     """Writes go on without a synchronous standby when there is none: the stand-in's goal is that of a zone then."""
     return replicated(
-        "database-goal-of-a-zone",
+        "database-zone-survival-goal",
         "the database goes on without any other region when it has lost them",
         "DB-SURV-012",
         {"synchronous_mode_strict": False},
@@ -97,7 +97,7 @@ def failover_slow() -> Fault:
 def acknowledged_alone() -> Fault:
     """Writes are acknowledged before another region has them: those of the last seconds are lost with the region."""
     return replicated(
-        "database-lying-acknowledgement",
+        "database-acknowledges-unreplicated",
         "writes are acknowledged before another region has them, and are lost with their region",
         "DB-SURV-005",
         {"synchronous_mode": False, "synchronous_mode_strict": False},
@@ -158,7 +158,7 @@ def no_grace(lab: LabTopology) -> Fault:
         )
 
     return database_fault(
-        "database-no-grace",
+        "database-no-grace-period",
         "database pods are killed before they can end",
         "DB-SURV-013",
         *(
@@ -191,7 +191,7 @@ def drops_without_control_plane(lab: LabTopology) -> Fault:
     """Nodes forward nothing while their region's API server does not answer."""
     return _forwards_only_while_served(
         lab,
-        "database-goes-with-control-plane",
+        "database-depends-on-api-server",
         "nodes forward nothing while their API server is away",
         "DB-SURV-008",
         lambda region: ([node for node in region.nodes if node.is_control_plane], API_SERVER_PORT),
@@ -203,7 +203,7 @@ def routing_takes_data_along(lab: LabTopology) -> Fault:
     calico = lab.plan.cni is Cni.CALICO_BGP
     return _forwards_only_while_served(
         lab,
-        "database-goes-with-routing",
+        "database-depends-on-mesh-control-plane",
         "nodes forward nothing while the mesh's control plane restarts in their region, nor soon after",
         "DB-SURV-009",
         lambda region: (
@@ -242,7 +242,7 @@ def clients_kept_at_home(lab: LabTopology) -> Fault:
     """Clients of the primary's region reach its own database alone."""
     nodes = {region.name: tuple(place(node) for node in region.nodes) for region in lab.regions}
     return database_fault(
-        "database-clients-kept-at-home",
+        "database-client-failover-blocked",
         "clients of the primary's region cannot connect to the databases of other regions",
         "DB-SURV-014",
         ClientsKeptAtHome(nodes),

@@ -112,7 +112,7 @@ def another_authority(plan: DatabasePlan, region: LabRegion) -> Fault:
     """One region's Secret holds another authority's certificate."""
     path = _secret(plan, region, plan.node_secret)
     return database_fault(
-        "tls-another-authority",
+        "tls-ca-differs",
         f"the nodes of {region.name} are told to trust another authority",
         "SEC-TLS-003",
         SecretChanged(region.name, path, lambda _old, _c: {"ca.crt": foreign_authority("other").certificate}),
@@ -206,7 +206,7 @@ def authority_key_in_secret(plan: DatabasePlan, region: LabRegion) -> Fault:
         return {"ca.key": (control.pki / "database" / "ca-key.pem").read_bytes()}
 
     return database_fault(
-        "tls-authority-key-in-secret",
+        "tls-ca-key-in-secret",
         f"the authority's private key is in a Secret of {region.name}",
         "SEC-TLS-008",
         SecretChanged(region.name, path, with_key),
@@ -232,7 +232,7 @@ def key_for_everybody(plan: DatabasePlan, region: LabRegion) -> Fault:
     """The mounted key of the node can be read by everybody in the pod."""
     key = f"{plan.certificate_folder}/node.key"
     return database_fault(
-        "tls-key-for-everybody",
+        "tls-key-world-readable",
         f"the key in the database pod of {region.name} can be read by everybody there",
         "SEC-TLS-010",
         in_container(region.name, f"chmod 0444 {key}", f"chmod 0400 {key}"),
@@ -267,13 +267,13 @@ def certificate_expired(plan: DatabasePlan, region: LabRegion) -> Fault:
 
 def certificate_ends_soon(plan: DatabasePlan, region: LabRegion) -> Fault:
     """The console's own certificate ends within the planned time ahead."""
-    return _extra_certificate(plan, region, "tls-certificate-ends-soon", "ends in five days", 5)
+    return _extra_certificate(plan, region, "tls-certificate-expires-soon", "ends in five days", 5)
 
 
 def anybody_logs_in(region: LabRegion) -> Fault:
     """Root logs in without certificate or password."""
     return database_fault(
-        "tls-anybody-logs-in",
+        "tls-root-without-credentials",
         f"the database of {region.name} believes everybody who says he is root",
         "SEC-TLS-013",
         access_rules(region.name, "hostssl all root all trust"),
@@ -325,7 +325,7 @@ def foreign_nodes_let_in(region: LabRegion) -> Fault:
         ]
     )
     return database_fault(
-        "tls-foreign-nodes-let-in",
+        "tls-node-certificates-unverified",
         f"the database of {region.name} verifies no certificate of a node",
         "SEC-TLS-015",
         MemberFile(region.name, "pg_hba.conf", lambda _control, _old: rules + "\n"),

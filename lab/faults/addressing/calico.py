@@ -64,7 +64,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=frozenset({"NET-ADDR-005", "NET-ROUTE-013"}),
     ),
     Fault(
-        name="service-ranges-overlap",
+        name="service-cidrs-overlap",
         summary=f"{OHIO.name} announces the service range of {EAST.name} in place of its own",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-004",
@@ -86,7 +86,7 @@ FAULTS: tuple[Fault, ...] = (
         | {"NET-ADDR-005", "NET-ROUTE-011", "NET-ROUTE-012", "NET-ROUTE-016", "NET-ROUTE-018", "NET-POD-008"},
     ),
     Fault(
-        name="pool-over-the-nodes",
+        name="pool-overlaps-node-subnet",
         summary=f"a pool of {WEST.name} covers the node subnet of {OHIO.name}",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-005",
@@ -111,7 +111,7 @@ FAULTS: tuple[Fault, ...] = (
         confirm=object_says(EAST.name, f"{PODS}/stray", ("status", "podIP"), _OUTSIDE_ADDRESS),
     ),
     Fault(
-        name="block-from-a-foreign-range",
+        name="block-from-remote-cidr",
         summary=f"{WEST.nodes[3].name} owns a block of {EAST.name}'s range and announces it",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-009",

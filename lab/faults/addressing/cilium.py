@@ -84,12 +84,12 @@ FAULTS: tuple[Fault, ...] = (
     _pool(
         EUROPE,
         WESTUS.plan.node_cidr,
-        "pool-over-the-nodes",
+        "pool-overlaps-node-subnet",
         f"the pool of {EUROPE.name} covers the node subnet of {WESTUS.name}",
         "NET-ADDR-005",
     ),
     Fault(
-        name="pod-on-the-default-range",
+        name="pod-in-default-cidr",
         summary=f"a pod of {EASTUS.name} was started before the CNI and runs on {_DEFAULT_RANGE_ADDRESS}",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-006",
@@ -105,7 +105,7 @@ FAULTS: tuple[Fault, ...] = (
     _block(
         EUROPE.nodes[2],
         f"{_FOREIGN_BLOCK}/24",
-        "block-from-a-foreign-range",
+        "block-from-remote-cidr",
         f"{EUROPE.nodes[2].name} was given a block of {EASTUS.name}'s range",
         "NET-ADDR-009",
     ),

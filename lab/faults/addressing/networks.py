@@ -99,7 +99,7 @@ def networks_overlap(region: LabRegion, other: LabRegion) -> Fault:
     assert planned is not None, "a lab's regions have networks"
     wide = planned.supernet()
     return Fault(
-        name="networks-overlap",
+        name="vpcs-overlap",
         summary=f"the network of {region.name} was made so large that it covers that of {other.name}",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-001",
@@ -119,7 +119,7 @@ def subnet_outside_its_network(region: LabRegion) -> Fault:
     """The region's router serves a further subnet."""
     router = f"{region.name}/vpc"
     return Fault(
-        name="subnet-outside-its-network",
+        name="subnet-outside-vpc",
         summary=f"the router of {region.name} serves a subnet that its network does not hold",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-002",
@@ -137,7 +137,7 @@ def subnet_outside_its_network(region: LabRegion) -> Fault:
 def service_address_outside_range(region: LabRegion) -> Fault:
     """A Service with a ClusterIP of no service range."""
     return Fault(
-        name="service-address-outside-range",
+        name="cluster-ip-outside-service-cidr",
         summary=f"a Service of {region.name} has a ClusterIP of no service range",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-007",
@@ -199,7 +199,7 @@ def node_too_many(region: LabRegion) -> Fault:
     """A node that nobody planned, and that is not Ready."""
     name = f"{region.name}-node-9"
     return Fault(
-        name="node-too-many",
+        name="unplanned-node",
         summary=f"{region.name} has a node more than planned, and it is not Ready",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-013",

@@ -127,7 +127,7 @@ FAULTS: tuple[Fault, ...] = (
         confirm=object_is_there(OHIO.name, f"{_BINDINGS}/federation-in-a-hurry"),
     ),
     Fault(
-        name="anybody-may-write",
+        name="anonymous-may-write",
         summary=f"{OHIO.name} lets everybody change everything who reaches its API server",
         layer=Layer.CONTROL,
         requirement="MESH-CP-005",
@@ -135,7 +135,7 @@ FAULTS: tuple[Fault, ...] = (
         confirm=object_is_there(OHIO.name, f"{_BINDINGS}/open-house"),
     ),
     Fault(
-        name="authority-of-another-cluster",
+        name="federation-wrong-ca",
         summary=f"{EAST.name} verifies the API server of {OHIO.name} by an authority that did not sign for it",
         layer=Layer.CONTROL,
         requirement="MESH-CP-006",
@@ -200,7 +200,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=UNCONNECTED | {"MESH-CP-001"},
     ),
     Fault(
-        name="worker-of-a-neighbour-down",
+        name="remote-worker-session-down",
         summary=f"{OHIO.nodes[2].name} has shut its session to the reflector",
         layer=Layer.SESSION,
         requirement="MESH-CP-015",
@@ -243,7 +243,7 @@ FAULTS: tuple[Fault, ...] = (
         confirm=object_is_there(EAST.name, f"{SERVICES}/everywhere"),
     ),
     Fault(
-        name="lost-backends-stay",
+        name="stale-backends",
         summary=f"{KUBE_CONTROLLERS} of {EAST.name} may fill in federated services, and take nothing out of them",
         layer=Layer.SERVICE,
         requirement="MESH-CP-018",

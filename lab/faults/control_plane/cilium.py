@@ -77,7 +77,7 @@ FAULTS: tuple[Fault, ...] = (
         confirm=object_says(EUROPE.name, _OPERATOR, ("spec", "replicas"), 0),
     ),
     Fault(
-        name="store-down",
+        name="kvstore-down",
         summary=f"the store of {EUROPE.name} is down; data flows on",
         layer=Layer.CONTROL,
         requirement="MESH-CP-002",
@@ -90,7 +90,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=_NO_STORE,
     ),
     Fault(
-        name="foreign-entries-in-a-store",
+        name="kvstore-foreign-entries",
         summary=f"the store of {WESTUS.name} holds a node of a cluster that is not of the mesh",
         layer=Layer.RIB,
         requirement="MESH-CP-003",
@@ -127,7 +127,7 @@ FAULTS: tuple[Fault, ...] = (
         confirm=_WRITING_ROLE.is_so,
     ),
     Fault(
-        name="store-open-to-everybody",
+        name="kvstore-without-mtls",
         summary=f"the store of {WESTUS.name} was started without asking for client certificates",
         layer=Layer.CONTROL,
         requirement="MESH-CP-005",
@@ -142,7 +142,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=_NO_STORE | LOST_ON_RESTART,
     ),
     Fault(
-        name="store-certificate-of-another-authority",
+        name="kvstore-certificate-untrusted",
         summary=f"the store of {WESTUS.name} shows a certificate that another authority has issued",
         layer=Layer.CONTROL,
         requirement="MESH-CP-006",
@@ -163,7 +163,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=_NO_STORE,
     ),
     Fault(
-        name="authority-not-shared",
+        name="ca-not-shared",
         summary=f"{EASTUS.name} was installed with an authority of its own and trusts no other",
         layer=Layer.CONTROL,
         requirement="MESH-CP-007",
@@ -202,7 +202,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=_NO_STORE,
     ),
     Fault(
-        name="store-blocked-from-one-node",
+        name="kvstore-blocked-from-one-node",
         summary=f"{_A.name} drops new connections to the store of {WESTUS.name}; the one that stands goes on",
         layer=Layer.UNDERLAY,
         requirement="MESH-CP-012",
@@ -217,7 +217,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=UNREACHED_STORE - {"MESH-CP-012"} | {"NET-UNDR-011"},
     ),
     Fault(
-        name="store-on-the-port-of-etcd",
+        name="kvstore-on-etcd-port",
         summary=f"a load balancer's pod has taken port 2379 of {_B.name}, where the cluster's own etcd serves",
         layer=Layer.CONTROL,
         requirement="MESH-CP-013",
@@ -249,7 +249,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=frozenset({"NET-POD-012", "NET-UNDR-006", "NET-UNDR-018"}),
     ),
     Fault(
-        name="clusters-leave-together",
+        name="kvstore-outage-cascades",
         summary=f"{WESTUS.name} takes itself out of its store while that of {EUROPE.name} does not answer",
         layer=Layer.SERVICE,
         requirement="MESH-CP-010",
@@ -258,7 +258,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=frozenset({"MESH-CP-011"}),
     ),
     Fault(
-        name="store-cannot-be-filled-again",
+        name="kvstore-cannot-resync",
         summary=f"the administrator's certificate of {EUROPE.name}'s store is no good; its connection of old goes on",
         layer=Layer.SERVICE,
         requirement="MESH-CP-011",
@@ -296,7 +296,7 @@ FAULTS: tuple[Fault, ...] = (
         confirm=object_is_there(EASTUS.name, f"{SERVICES}/everywhere"),
     ),
     Fault(
-        name="global-services-stay-at-home",
+        name="global-services-local-only",
         summary=f"the nodes of {EASTUS.name} refuse what services send on to other clusters",
         layer=Layer.SERVICE,
         requirement="MESH-CP-018",
@@ -309,7 +309,7 @@ FAULTS: tuple[Fault, ...] = (
         confirm=table_is_loaded(place(_A)),
     ),
     Fault(
-        name="lost-backends-stay",
+        name="stale-backends",
         summary=f"a script puts back what is taken out of the services in the store of {EUROPE.name}",
         layer=Layer.SERVICE,
         requirement="MESH-CP-018",
@@ -317,7 +317,7 @@ FAULTS: tuple[Fault, ...] = (
         confirm=_KEPT_BACKENDS.come_back,
     ),
     Fault(
-        name="server-without-a-vote",
+        name="etcd-member-not-voting",
         summary=f"{_B.name} is a server whose etcd has no vote",
         layer=Layer.CONTROL,
         requirement="MESH-CP-019",

@@ -29,7 +29,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 def no_room_after_an_outage(node: LabNode) -> Fault:
     """A node's endpoint table is full, in the region whose control plane is stopped: the last one."""
     return Fault(
-        name="no-room-after-an-outage",
+        name="endpoint-map-full-after-outage",
         summary=f"a table of {node.name} is full: a pod that was made during an outage is not delivered to afterwards",
         layer=Layer.FIB,
         requirement="MESH-CP-011",

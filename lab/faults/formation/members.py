@@ -60,7 +60,7 @@ def stateful_set_short_of_a_pod(plan: DatabasePlan, region: LabRegion) -> Fault:
     path = stateful_set_path(plan, region)
     pod = f"/api/v1/namespaces/{plan.namespace(region.name)}/pods/{plan.service}-{plan.replicas - 1}"
     return database_fault(
-        "database-short-of-a-pod",
+        "database-scaled-down",
         f"the database of {region.name} was scaled down by one",
         "DB-FORM-004",
         Patch(region.name, path, {"spec": {"replicas": plan.replicas - 1}}),
@@ -74,7 +74,7 @@ def budget_too_wide(plan: DatabasePlan, region: LabRegion) -> Fault:
     """The disruption budget lets several pods go at once."""
     path = budget_path(plan, region)
     return database_fault(
-        "database-budget-too-wide",
+        "database-pdb-too-permissive",
         f"the disruption budget of {region.name} lets three database pods go at once",
         "DB-FORM-020",
         Patch(region.name, path, {"spec": {"maxUnavailable": 3}}),
@@ -116,7 +116,7 @@ def entrance_without_pods(plan: DatabasePlan, region: LabRegion) -> Fault:
     """The Service that clients use selects nobody."""
     path = f"/api/v1/namespaces/{plan.namespace(region.name)}/services/{plan.public_service}"
     return database_fault(
-        "database-entrance-without-pods",
+        "database-service-without-endpoints",
         f"the Service that clients of {region.name} use selects no pod",
         "DB-FORM-018",
         Patch(region.name, path, {"spec": {"selector": {"app": "nobody"}}}),
@@ -199,7 +199,7 @@ def advertised_nowhere(region: LabRegion) -> Fault:
         own["connect_address"] = own["connect_address"].replace(".svc.", ".scv.")
 
     return database_fault(
-        "database-advertised-nowhere",
+        "database-advertised-name-unresolvable",
         f"the database of {region.name} advertises a name that does not exist",
         "DB-FORM-008",
         Reconfigured(region.name, misspell),
@@ -247,7 +247,7 @@ def console_in_the_clear(lab: LabTopology, region: LabRegion) -> Fault:
     """The console answers probes of its own region without TLS."""
     plan = database_of(lab.plan)
     return database_fault(
-        "database-console-in-the-clear",
+        "database-console-plaintext",
         f"the console of {region.name}'s database speaks no HTTPS to its own region",
         "DB-FORM-019",
         PlainConsole(region.name, (str(region.plan.pod_cidr),)),
@@ -264,7 +264,7 @@ def console_in_the_clear(lab: LabTopology, region: LabRegion) -> Fault:
 def database_of_its_own(region: LabRegion) -> Fault:
     """A region made a database of its own instead of joining the others'."""
     return database_fault(
-        "database-of-its-own",
+        "database-separate-cluster",
         f"{region.name} runs a database of its own behind the names of the others'",
         "DB-FORM-002",
         Reconfigured(region.name, lambda settings: settings.update(scope="alone"), anew=True),

@@ -49,7 +49,7 @@ def another_image(plan: DatabasePlan, region: LabRegion) -> Fault:
         return {"spec": {"updateStrategy": {"type": "OnDelete"}, "template": {"spec": {"containers": [changed]}}}}
 
     return database_fault(
-        "database-another-image",
+        "database-image-differs",
         f"the StatefulSet of {region.name} names another image than those of the other regions",
         "DB-FORM-009",
         Edited(region.name, path, newer),
@@ -129,7 +129,7 @@ def no_room(region: LabRegion) -> Fault:
     """Other pods have taken all room of a region: a database pod that ends finds none."""
     hogs = [_hog(node.name) for node in region.nodes]
     return database_fault(
-        "database-no-room",
+        "database-no-capacity",
         f"pods on every node of {region.name} request more than the nodes have",
         "DB-FORM-017",
         *(Create(region.name, PODS, hog) for hog in hogs),
@@ -158,7 +158,7 @@ def no_budget(plan: DatabasePlan, region: LabRegion) -> Fault:
     """All database pods of a region may be evicted at once."""
     path = budget_path(plan, region)
     return database_fault(
-        "database-no-budget",
+        "database-pdb-missing",
         f"the database of {region.name} has no disruption budget",
         "DB-FORM-020",
         Delete(region.name, path),
@@ -172,7 +172,7 @@ def budget_for_nobody(plan: DatabasePlan, region: LabRegion) -> Fault:
     path, keys = budget_path(plan, region), ("spec", "selector", "matchLabels", "app")
     patch = {"spec": {"selector": {"matchLabels": {"app": "cockroach"}}}}
     return database_fault(
-        "database-budget-for-nobody",
+        "database-pdb-selects-no-pods",
         f"the disruption budget of {region.name} selects no pod of the database",
         "DB-FORM-020",
         Patch(region.name, path, patch),
@@ -186,7 +186,7 @@ def namespace_of_another_region(plan: DatabasePlan, region: LabRegion, other: La
     name = plan.namespace(other.name)
     manifest = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}
     return database_fault(
-        "database-namespace-elsewhere",
+        "database-namespace-in-wrong-cluster",
         f"the namespace {name} exists in the cluster of {region.name}, too",
         "DB-FORM-021",
         Create(region.name, "/api/v1/namespaces", manifest),
@@ -200,7 +200,7 @@ def binding_of_another_namespace(plan: DatabasePlan, region: LabRegion) -> Fault
     path = f"/apis/rbac.authorization.k8s.io/v1/namespaces/{namespace}/rolebindings/{account}"
     subjects = [{"kind": "ServiceAccount", "name": account, "namespace": "default"}]
     return database_fault(
-        "database-binding-elsewhere",
+        "database-binding-wrong-namespace",
         f"the RoleBinding of the database in {region.name} names the namespace default",
         "DB-FORM-023",
         Patch(region.name, path, {"subjects": subjects}),

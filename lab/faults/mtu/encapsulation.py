@@ -52,7 +52,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         yield wrong_tunnel(
             a,
             b,
-            "tunnel-identifier-differs",
+            "tunnel-vni-differs",
             f"the network identifier {VXLAN_VNI + 1}",
             f"mtu {TUNNEL_MTU} type vxlan id {VXLAN_VNI + 1} dstport {VXLAN_PORT} local {a.address} nolearning",
             f"via {b.tunnel_address}",
@@ -76,7 +76,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 def bare_both_ways(lab: LabTopology, a: LabNode, b: LabNode) -> Fault:
     """Two nodes whose pods' packets travel bare, through a cloud that was taught to carry them."""
     return Fault(
-        name="pods-bare-on-the-underlay",
+        name="not-encapsulated-both-ways",
         summary=f"pods of {a.name} and {b.name} reach each other without the tunnel, by routes in the cloud",
         layer=_layer_of_bare_packets(lab),
         requirement="NET-MTU-005",

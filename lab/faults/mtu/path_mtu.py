@@ -85,7 +85,7 @@ def outer_packets_whole(a: LabRegion, b: LabRegion, marks: Sequence[Step], confi
 def tunnel_narrower_than_pods(nodes: Sequence[LabNode], steps: Sequence[Step], confirm: Confirm) -> Fault:
     """Tunnels that take less than the pods were told: the node refuses, and says so."""
     return Fault(
-        name="tunnel-narrower-than-pods",
+        name="tunnel-mtu-below-pod-mtu",
         summary=f"the tunnels of {nodes[0].region} take {NARROW - 50} bytes, its pods send more",
         layer=Layer.MTU,
         requirement="NET-MTU-002",
@@ -139,7 +139,7 @@ def large_rows_starved(source: LabRegion) -> Fault:
     """A policer that lets few full segments a second through to the database: small rows do not notice it."""
     match = f"ip saddr {source.plan.pod_cidr} tcp dport {DatabasePlan().sql_port} meta length > 1000"
     return Fault(
-        name="large-rows-starved",
+        name="large-rows-throttled",
         summary=f"nodes of {source.name} forward 100 kB a second of large segments to the database, and drop the rest",
         layer=Layer.MTU,
         requirement="NET-MTU-010",

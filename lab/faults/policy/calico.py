@@ -60,7 +60,7 @@ _SET_OF_OHIO = SetOf(EAST, OHIO, database_pod(LAB, OHIO))
 
 FAULTS: tuple[Fault, ...] = (
     Fault(
-        name="policy-port-too-many",
+        name="policy-extra-port",
         summary=f"{OHIO.name} takes TCP {_UNUSED} from the database of {EAST.name}, and nobody asked for it",
         layer=Layer.POLICY,
         requirement="NET-POL-007",
@@ -76,7 +76,7 @@ FAULTS: tuple[Fault, ...] = (
         confirm=all_of(says(OHIO, TABLE, f"udp dport {_SQL}"), says(EAST, TABLE, f"udp dport {_SQL}")),
     ),
     Fault(
-        name="policy-stranger-let-in",
+        name="policy-allows-unauthorized-pods",
         summary=f"a policy that was only for a test lets every pod reach the database of {OHIO.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-011",
@@ -135,7 +135,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=BETWEEN_REGIONS | DENIALS | {"NET-POL-004", "NET-POL-008"},
     ),
     Fault(
-        name="policy-selector-of-nobody",
+        name="policy-selector-matches-nothing",
         summary=f"{OHIO.name} lets in the metrics scraper by a label that no pod has",
         layer=Layer.POLICY,
         requirement="NET-POL-004",
@@ -199,7 +199,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=DENIALS | {"NET-POL-004"},
     ),
     Fault(
-        name="policy-leaves-out-own-region",
+        name="policy-omits-local-region",
         summary=f"the policy of {EAST.name} allows the database pods of the other regions, and forgets its own",
         layer=Layer.POLICY,
         requirement="NET-POL-008",
@@ -325,7 +325,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=frozenset({"NET-POL-011", "NET-POL-013"}),
     ),
     Fault(
-        name="policy-lets-pods-pose-as-others",
+        name="policy-allows-spoofing",
         summary=f"nodes of {WEST.name} have lost the rule that pods send with their own addresses only",
         layer=Layer.POLICY,
         requirement="NET-POL-011",

@@ -108,7 +108,7 @@ _LET_CLIENTS_IN: dict[str, Any] = {
 
 FAULTS: tuple[Fault, ...] = (
     Fault(
-        name="policy-opens-a-port-too-many",
+        name="policy-extra-port",
         summary=f"the policy of {WESTUS.name} opens port {_STRAY_PORT} between database pods, too",
         layer=Layer.POLICY,
         requirement="NET-POL-007",
@@ -118,7 +118,7 @@ FAULTS: tuple[Fault, ...] = (
         confirm=line_says(WESTUS, "egress", TO_DATABASE, _STRAY_PORT),
     ),
     Fault(
-        name="policy-lets-unlabelled-pods-in",
+        name="policy-allows-unlabelled-pods",
         summary=f"the policy of {EASTUS.name} asks of clients where they are, and not who they are",
         layer=Layer.POLICY,
         requirement="NET-POL-011",
@@ -168,7 +168,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=DENIALS,
     ),
     Fault(
-        name="policy-selector-of-nobody",
+        name="policy-selector-matches-nothing",
         summary=f"{WESTUS.name} lets the metrics scraper in by a label that no pod has",
         layer=Layer.POLICY,
         requirement="NET-POL-004",
@@ -218,7 +218,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=frozenset({"NET-POL-013"}),
     ),
     Fault(
-        name="policy-peers-of-an-unsaid-namespace",
+        name="policy-peer-namespace-implicit",
         summary=f"a policy of {EASTUS.name} lets clients in that it takes for its own namespace's",
         layer=Layer.POLICY,
         requirement="NET-POL-020",
@@ -227,7 +227,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=frozenset({"NET-POL-004"}),
     ),
     Fault(
-        name="policy-forgets-its-own-region",
+        name="policy-omits-local-region",
         summary=f"the policy of {EASTUS.name} lets in database pods of the other regions only",
         layer=Layer.POLICY,
         requirement="NET-POL-008",

@@ -142,7 +142,7 @@ def open_through_node_ports(region: LabRegion, table: str) -> Fault:
 def outlived_by_a_firewall(source: LabRegion, target: LabRegion) -> Fault:
     """Nobody notices while the policy denies the same: what it covers up shows when it goes."""
     return Fault(
-        name="policy-outlived-by-a-firewall",
+        name="policy-masks-host-firewall",
         summary=f"nodes of {source.name} have a rule of their own against PostgreSQL's port towards {target.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-017",
@@ -157,7 +157,7 @@ def sender_hidden(lab: LabTopology, source: LabRegion, target: LabRegion) -> Fau
     ports = ", ".join(map(str, database_of(lab.plan).ports))
     rule = f"{between(source, target)} tcp dport {{ {ports} }} counter masquerade"
     return Fault(
-        name="policy-sender-hidden",
+        name="policy-source-nat",
         summary=f"nodes of {source.name} put their own address on what goes to the database of {target.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-005",
@@ -228,7 +228,7 @@ def others_closed(
     """
     name = policy["metadata"]["name"]
     return Fault(
-        name="policy-for-everybody-else",
+        name="policy-isolates-other-pods",
         summary=f"{region.name} has begun to close pods that are none of the database to {caller.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-001",

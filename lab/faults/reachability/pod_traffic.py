@@ -158,7 +158,7 @@ def hidden_hop(node: LabNode, other: LabRegion, tunnel: str) -> Fault:
 def no_room_for_new_pods(node: LabNode) -> Fault:
     """A node's table of pods is full. It should be the last of a region in the middle: others serve more checks."""
     return Fault(
-        name="no-room-for-new-pods",
+        name="endpoint-map-full",
         summary=f"a table of {node.name} is full: pods that were there are delivered to, a further one is not",
         layer=Layer.FIB,
         requirement="NET-POD-010",

@@ -76,7 +76,7 @@ def _refuses(node: LabNode, prefix: object, *, loaded: bool = True) -> BirdConfi
 
 FAULTS: tuple[Fault, ...] = (
     Fault(
-        name="one-as-for-two-clusters",
+        name="duplicate-asn",
         summary=f"{OHIO.name} uses the AS number of {EAST.name}",
         layer=Layer.CONTROL,
         requirement="NET-ROUTE-001",
@@ -212,7 +212,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=frozenset({"NET-POD-007", "NET-POD-012", "NET-MTU-004"}),
     ),
     Fault(
-        name="bare-on-the-underlay",
+        name="route-bypasses-tunnel",
         summary=f"{_EAST_A.name} sends to a block of {OHIO.name} without the tunnel",
         layer=Layer.ENCAPSULATION,
         requirement="NET-ROUTE-010",
@@ -229,7 +229,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=MESH_PATHS | {"NET-ROUTE-009", "NET-MTU-005"} | _LEARNED,
     ),
     Fault(
-        name="service-range-withheld",
+        name="service-cidr-not-advertised",
         summary=f"{OHIO.name} does not announce its service range",
         layer=Layer.RIB,
         requirement="NET-ROUTE-011",
@@ -238,7 +238,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=REMOTE_NAMES | {"NET-POD-008"},
     ),
     Fault(
-        name="own-service-range-installed",
+        name="local-service-cidr-in-fib",
         summary=f"{_EAST_A.name} has its own cluster's service range in its kernel",
         layer=Layer.FIB,
         requirement="NET-ROUTE-012",
@@ -373,7 +373,7 @@ FAULTS: tuple[Fault, ...] = (
         confirm=when_cordoned(_EAST_LAST, route_is_gone(_OHIO_A, _EAST_LAST.block)),
     ),
     Fault(
-        name="agent-cannot-come-back",
+        name="agent-cannot-reconnect",
         summary=f"{_EAST_LAST.name} drops new BGP connections; the one that stands goes on",
         layer=Layer.SESSION,
         requirement="NET-ROUTE-021",
@@ -383,7 +383,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=CUT_OFF | {"NET-ROUTE-005", "NET-ROUTE-009"},
     ),
     Fault(
-        name="back-with-one-route-fewer",
+        name="route-lost-on-restart",
         summary=f"{_EAST_LAST.name} is set to reject a block of {OHIO.name}, and has not read that since it started",
         layer=Layer.RIB,
         requirement="NET-ROUTE-021",
@@ -392,7 +392,7 @@ FAULTS: tuple[Fault, ...] = (
         # Nothing else turns: all is well until the restart, which comes after all other checks of a trial.
     ),
     Fault(
-        name="detour-preferred",
+        name="transit-path-preferred",
         summary=f"{EAST.name}'s reflector prefers routes that come by way of a third cluster",
         layer=Layer.RIB,
         requirement="NET-ROUTE-018",

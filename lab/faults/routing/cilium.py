@@ -149,7 +149,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=LOST_ON_RESTART | {"NET-UNDR-011"},
     ),
     Fault(
-        name="store-port-outdated",
+        name="kvstore-port-outdated",
         summary=f"{EASTUS.name} dials the port that the store of {WESTUS.name} had before its Service was made anew",
         layer=Layer.CONTROL,
         requirement="NET-ROUTE-007",
@@ -190,7 +190,7 @@ FAULTS: tuple[Fault, ...] = (
         | {"NET-ROUTE-014", "NET-POD-004", "NET-POD-007", "NET-POD-012", "NET-POD-013", "MESH-CP-015"},
     ),
     Fault(
-        name="bare-on-the-underlay",
+        name="route-bypasses-tunnel",
         summary=f"{_A.name} sends what is for pods of {_WEST_A.name} to its gateway, without a tunnel",
         layer=Layer.ENCAPSULATION,
         requirement="NET-ROUTE-010",
@@ -273,7 +273,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=frozenset({"MESH-CP-003"}),
     ),
     Fault(
-        name="route-into-the-service-range",
+        name="route-to-service-cidr",
         summary=f"{_A.name} has a route for {EASTUS.plan.service_cidr}, which every cluster has for itself",
         layer=Layer.FIB,
         requirement="NET-ROUTE-011",
@@ -302,7 +302,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=SENDERS_HIDDEN,
     ),
     Fault(
-        name="store-not-deployed",
+        name="kvstore-not-deployed",
         summary=f"{EUROPE.name} has no clustermesh API server",
         layer=Layer.CONTROL,
         requirement="NET-ROUTE-004",
@@ -323,7 +323,7 @@ FAULTS: tuple[Fault, ...] = (
         confirm=when_cordoned(_C, tunnel_map_says(_WEST_A, _C.block, None)),
     ),
     Fault(
-        name="addresses-never-forgotten",
+        name="stale-ipcache-entries",
         summary=f"a script puts back the addresses that are taken out of the store of {EASTUS.name}",
         layer=Layer.RIB,
         requirement="NET-ROUTE-017",
@@ -331,7 +331,7 @@ FAULTS: tuple[Fault, ...] = (
         confirm=_KEPT_ADDRESSES.come_back,
     ),
     Fault(
-        name="agent-cannot-come-back",
+        name="agent-cannot-reconnect",
         summary=f"{EASTUS.nodes[-1].name} drops new connections to the other clusters' stores; those that stand go on",
         layer=Layer.UNDERLAY,
         requirement="NET-ROUTE-021",
@@ -340,7 +340,7 @@ FAULTS: tuple[Fault, ...] = (
         follows=UNREACHED_STORE | {"NET-UNDR-011"},
     ),
     Fault(
-        name="back-with-one-route-fewer",
+        name="route-lost-on-restart",
         summary=f"an agent that starts on {_C.name} is led to a copy of {WESTUS.name}'s store, which lacks "
         f"{_WEST_B.name}; the one that runs was started before",
         layer=Layer.RIB,

@@ -92,7 +92,7 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
 def _second_network(region: LabRegion) -> Fault:
     subnet = f"{SECOND_NETWORK[257]}/24"
     return Fault(
-        name="second-network",
+        name="second-vpc",
         summary=f"somebody has made a second network in {region.name}",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-001",
@@ -158,7 +158,7 @@ def _wrong_peering(region: LabRegion, target: LabRegion, other: LabRegion) -> Fa
 
 def _dead_end(region: LabRegion) -> Fault:
     return Fault(
-        name="dead-end-in-route-table",
+        name="blackhole-in-route-table",
         summary=f"the route table of {region.name} still has a route to a peering that was deleted",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-004",
@@ -230,7 +230,7 @@ def _peering_forbids(region: LabRegion, other: LabRegion, switch: str, follows: 
 def _bare_in_the_subnet(region: LabRegion) -> Fault:
     pool = f"{CALICO}/ippools/default-ipv4-ippool"
     return Fault(
-        name="bare-packets-under-address-check",
+        name="unencapsulated-with-source-dest-check",
         summary=f"pods of {region.name} send each other bare packets, and the cloud checks addresses of instances",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-016",
@@ -243,7 +243,7 @@ def _bare_in_the_subnet(region: LabRegion) -> Fault:
 def _one_rule_more(lab: LabTopology, region: LabRegion) -> Fault:
     rule = SecurityRule("NsgRuleDebug", True, TCP, lab.plan.underlay.operators, ports=(8080, 8080), priority=350)
     return Fault(
-        name="rule-that-nobody-planned",
+        name="unplanned-rule",
         summary=f"the network security group of {region.name} has one more rule, left from a search for an error",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-013",
@@ -305,7 +305,7 @@ def _tunnel_not_let_in(lab: LabTopology, region: LabRegion, source: LabRegion) -
         change = from_sources("vxlan", f"{{ {let_in} }}")
         sign = group_says(lab, region, rf'{source.plan.node_cidr}.*"vxlan"', says=False)
     return Fault(
-        name="tunnel-not-let-in",
+        name="security-group-blocks-tunnel",
         summary=f"the security group of {region.name} does not let in the tunnels of {source.name}",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-010",

@@ -115,7 +115,7 @@ def _way_round(a: LabRegion, b: LabRegion, via: LabRegion) -> Fault:
         return via.name in control.run(router(a), ["ip", "-4", "route", "show", "exact", str(b.plan.node_cidr)]).out
 
     return Fault(
-        name="way-round-a-peering",
+        name="transit-bypasses-peering",
         summary=f"{a.name} and {b.name} reach each other through an appliance in {via.name}, peering or no peering",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-008",
@@ -159,7 +159,7 @@ def _mesh_port_filtered(lab: LabTopology, region: LabRegion, other: LabRegion) -
 
 def _ssh_closed(node: LabNode) -> Fault:
     return Fault(
-        name="ssh-closed-to-the-operator",
+        name="admin-ssh-blocked",
         summary=f"{node.name} keeps the operator's SSH out",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-012",

@@ -34,7 +34,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
     """All peerings of the last region down: both others go on without it, and it without them."""
     lost, others = lab.regions[-1], lab.regions[:-1]
     yield Fault(
-        name="region-cut-off",
+        name="region-partitioned",
         summary=f"every peering of {lost.name} is down",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-003",

@@ -49,7 +49,7 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
             lab,
             third,
             _KeptOut(
-                "pings-not-let-in",
+                "security-group-blocks-ping",
                 "pings",
                 "NET-UNDR-006",
                 "ping",
@@ -64,7 +64,7 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
             lab,
             second,
             _KeptOut(
-                "control-plane-not-let-in",
+                "security-group-blocks-control-plane",
                 "what other clusters ask its mesh control plane",
                 "NET-UNDR-011",
                 "kubernetes-api",
@@ -89,7 +89,7 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
             lab,
             first,
             _KeptOut(
-                "kubelet-not-let-in",
+                "security-group-blocks-kubelet",
                 "what its own control plane asks its kubelets",
                 "NET-UNDR-018",
                 "kubelet",
@@ -101,7 +101,7 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
             lab,
             third,
             _KeptOut(
-                "size-reports-not-let-in",
+                "security-group-blocks-pmtud",
                 "the word that a packet is too large",
                 "NET-MTU-002",
                 "path-mtu",

@@ -74,5 +74,5 @@ def test_what_was_edited_is_put_back_as_it_was():
 def test_each_cloud_has_faults_of_its_own():
     aws, azure = ({fault.name for fault in faults(lab("drawn"))} for lab in (aws_calico, azure_cilium))
 
-    assert aws - azure == {"bare-packets-under-address-check"}
+    assert aws - azure == {"unencapsulated-with-source-dest-check"}
     assert "peering-forbids-forwarded-traffic" in azure - aws
