@@ -1,4 +1,4 @@
-"""What a person is given of an outage: a figure, tables of what clients did and of the network, and its times."""
+"""Report an outage as an SVG timeline, CSV tables and an entry in compliance.json."""
 
 from __future__ import annotations
 
@@ -16,19 +16,18 @@ from storage.files import write_text
 from storage.run_folder import Run
 
 REPORTS = "survival"
-"""Folder of a run: figures and tables of its outages."""
+"""The subdirectory of a run that holds the timelines and tables."""
 
 HEADER = (
-    *("number", "client", "region", "act", "key", "value"),
+    *("number", "client", "region", "op_type", "key", "value"),
     *("invoked_s", "completed_s", "result", "node", "code", "message"),
 )
-NETWORK_HEADER = ("at_s", "fact", "region", "remote", "got", "seen")
+NETWORK_HEADER = ("at_s", "fact", "region", "remote", "state", "detail")
 FILES = ("svg", "csv", "network.csv")
-"""How the names of figure and tables end."""
 
 
 def write_report(plan: Plan, outage: Outage, folder: Path) -> list[Path]:
-    """The figure and the tables of an outage in that folder, drawn unless they are there."""
+    """Write the timeline, operation table and network table unless they exist, and return their paths."""
     from reporting.figures.outage_timeline import draw
 
     folder.mkdir(exist_ok=True)
@@ -41,40 +40,49 @@ def write_report(plan: Plan, outage: Outage, folder: Path) -> list[Path]:
 
 
 def _files(outage: Outage, folder: Path) -> list[Path]:
-    return [folder / f"{outage.name}.{ending}" for ending in FILES]
+    return [folder / f"{outage.name}.{suffix}" for suffix in FILES]
 
 
 def as_csv(outage: Outage) -> str:
-    """Every operation in the order of invocation, final reads last; seconds since the first harmful command."""
+    """Return the history as CSV, in order of invocation. Times are seconds since fault injection."""
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
     writer.writerow(HEADER)
-    zero = outage.at(Moment.BEGUN) or outage.origin
-    for each in (*outage.operations, *outage.finals, *outage.rereads):
-        asked = " ".join(map(str, each.value or each.answer))
-        times = f"{each.invoked - zero:.3f}", f"{each.completed - zero:.3f}"
+    origin = outage.at(Moment.BEGUN) or outage.origin
+    for operation in (*outage.operations, *outage.finals, *outage.rereads):
+        values = " ".join(map(str, operation.value or operation.output))
+        times = f"{operation.invoked - origin:.3f}", f"{operation.completed - origin:.3f}"
         writer.writerow(
             (
-                *(each.number, each.client, each.region, each.act.value, each.key, asked),
-                *(*times, each.result.value, each.node, each.code, each.message),
+                *(operation.number, operation.client, operation.region, operation.op_type.value, operation.key, values),
+                *(*times, operation.result.value, operation.node, operation.code, operation.message),
             )
         )
     return text.getvalue()
 
 
 def network_as_csv(outage: Outage) -> str:
-    """Every look at paths, routes and names; seconds as in the table of operations."""
+    """Return the TCP, route and DNS samples as CSV. Times are seconds since fault injection."""
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
     writer.writerow(NETWORK_HEADER)
-    zero = outage.at(Moment.BEGUN) or outage.origin
-    for look in sorted(looks(outage), key=lambda look: look.at):
-        writer.writerow((f"{look.at - zero:.3f}", look.fact.value, look.region, look.remote, look.got.value, look.told))
+    origin = outage.at(Moment.BEGUN) or outage.origin
+    for sample in sorted(looks(outage), key=lambda sample: sample.at):
+        writer.writerow(
+            (
+                f"{sample.at - origin:.3f}",
+                sample.fact.value,
+                sample.region,
+                sample.remote,
+                sample.got.value,
+                sample.told,
+            )
+        )
     return text.getvalue()
 
 
 def outages_data(plan: Plan, run: Run) -> list[dict[str, Any]]:
-    """All outages of a run for `compliance.json`, in the order in which they were made."""
+    """Return the `outages` list of compliance.json, in execution order."""
     return [_outage_data(plan, outage, run.folder) for outage in read_outages(run.facts)]
 
 
@@ -102,13 +110,13 @@ def _outage_data(plan: Plan, outage: Outage, folder: Path) -> dict[str, Any]:
         ],
         "network": [
             {
-                "fact": lapse.fact.value,
-                "region": lapse.region,
-                "remote": lapse.remote,
-                "lost_s": _rounded(lapse.since),
-                "back_s": _rounded(lapse.until),
+                "fact": interruption.fact.value,
+                "region": interruption.region,
+                "remote": interruption.remote,
+                "lost_s": _rounded(interruption.since),
+                "back_s": _rounded(interruption.until),
             }
-            for lapse in lapses(outage)
+            for interruption in lapses(outage)
         ],
         "files": [str(path.relative_to(folder)) for path in _files(outage, folder / REPORTS) if path.exists()],
     }

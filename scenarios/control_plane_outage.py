@@ -1,4 +1,4 @@
-"""The mesh's control plane of one cluster, taken away and brought back; and what agents know meanwhile."""
+"""Stop one cluster's Typha or clustermesh-apiserver, and query the state of Cilium agents."""
 
 from __future__ import annotations
 
@@ -17,24 +17,24 @@ if TYPE_CHECKING:
     from kube.cluster import Cluster
     from probes.runtime.mesh import Mesh
     from probes.runtime.probe_pods import ProbePod
-    from scenarios.pod_churn import Look
+    from scenarios.pod_churn import Condition
 
 T = TypeVar("T")
 
 
 class ControlPlane:
-    """Scales the Deployment by which a cluster has its part in the mesh: Typha, or the clustermesh-apiserver."""
+    """Scales a cluster's Typha or clustermesh-apiserver Deployment."""
 
     def __init__(self, mesh: Mesh) -> None:
         self._mesh = mesh
 
     def lost(self, region: str) -> AbstractContextManager[None]:
-        """While this lasts, that cluster's control plane serves the mesh no more; afterwards it is ready again.
+        """Return a context that scales the Deployment to zero, then restores it and waits for readiness.
 
         Raises:
-            ProbeError: the API does not tell where it runs.
+            ProbeError: the Deployment could not be looked up.
             RequirementInconclusive: the Deployment does not exist.
-            OutageError: the API refused, or it did not go or come back in time.
+            OutageError: scaling was rejected or timed out.
         """
         from probes.runtime.permissions import CONTROL_PLANES
         from probes.runtime.preflight import agents_namespace
@@ -52,34 +52,33 @@ class ControlPlane:
         return deployment_away(fleet, region, namespace, name)
 
 
-def knows_address(address: IPv4Address) -> Look:
-    """Whether the agent on the observer's node knows where packets for that pod go, and its identity."""
+def knows_address(address: IPv4Address) -> Condition:
+    """Return a condition: the ipcache on the observer's node contains `address`."""
     from analysis.parsers.cilium import parse_ipcache
     from probes.observers.cilium.api import ipcache_of
 
-    def look(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
+    def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
         entries = _ask(cluster, observer, ipcache_of([address]), parse_ipcache)
         known = any(entry.prefix == IPv4Network(address) for entry in entries)
         return known, "" if known else f"{address} is not in the ipcache"
 
-    return look
+    return condition
 
 
-def connected_to(clusters: Collection[str]) -> Look:
-    """Whether the agent on the observer's node is connected to each of those clusters, and ready."""
+def connected_to(clusters: Collection[str]) -> Condition:
+    """Return a condition: the agent on the observer's node reports all `clusters` as connected and ready."""
     from analysis.parsers.cilium import parse_status
 
-    def look(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
+    def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
         status = _ask(cluster, observer, '"$cilium" status -o json', parse_status)
         ready = {remote.name for remote in status.remotes if remote.connected and remote.ready}
         missing = sorted(set(clusters) - ready)
         return not missing, f"not connected to {', '.join(missing)}" if missing else ""
 
-    return look
+    return condition
 
 
-def _ask(cluster: Cluster, observer: ProbePod, question: str, parse: Callable[[str], T]) -> T:
-    """Ask the agent of a probe's node. Raises ProbeError."""
+def _ask(cluster: Cluster, observer: ProbePod, command: str, parse: Callable[[str], T]) -> T:
     from probes.observers.cilium.api import agent_on, ask_agent
 
-    return ask_agent(cluster, agent_on(cluster, observer.node), {"answer": question})["answer"].read(parse)
+    return ask_agent(cluster, agent_on(cluster, observer.node), {"output": command})["output"].read(parse)

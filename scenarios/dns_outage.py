@@ -1,7 +1,4 @@
-"""Cluster DNS that goes and comes back, database pods that are recreated; and what pods find by name meanwhile.
-
-All of it is done through the Kubernetes API, so that it is the same in a lab and on a cluster of yours.
-"""
+"""Stop or restart CoreDNS and recreate database pods through the Kubernetes API, while probing DNS resolution."""
 
 from __future__ import annotations
 
@@ -22,69 +19,65 @@ if TYPE_CHECKING:
     from kube.cluster import Cluster, KubeObject
     from probes.runtime.mesh import Mesh
     from probes.runtime.probe_pods import ProbePod
-    from scenarios.pod_churn import Look
+    from scenarios.pod_churn import Condition
 
 BACK_WITHIN = timedelta(seconds=120)
 PATIENCE = timedelta(seconds=5)
-"""So long a resolver asks again before it gives a name up."""
+"""The time for which a resolver retries a query."""
 
 TIMEOUT_S = 2.0
 
 
 class Nameservers:
-    """The DNS servers of the clusters, and their database pods."""
+    """Disruptions of cluster DNS, and the conditions that observe their effect."""
 
     def __init__(self, mesh: Mesh) -> None:
         self._mesh = mesh
 
     def lost(self, region: str) -> AbstractContextManager[None]:
-        """While this lasts, nothing serves that cluster's DNS; afterwards as many servers are ready as before.
+        """Return a context that scales CoreDNS to zero, then restores it and waits for readiness.
 
         Raises:
-            OutageError: the API refused, or servers did not go or come back in time.
+            OutageError: scaling was rejected or timed out.
         """
         from probes.runtime.permissions import COREDNS_DEPLOYMENT, DNS_NAMESPACE
 
         return deployment_away(self._mesh.fleet, region, DNS_NAMESPACE, COREDNS_DEPLOYMENT)
 
-    def settle(self, observers: Sequence[ProbePod], look: Look, within: timedelta) -> None:
-        """Wait until all observers see it, or time is over: whoever comes next is to find what was taken away."""
+    def settle(self, observers: Sequence[ProbePod], condition: Condition, within: timedelta) -> None:
+        """Wait up to `within` for the condition to hold at all observers, so that later checks find DNS recovered."""
 
-        def all_see() -> bool:
-            seen = self._mesh.each(observers, lambda observer: observer.region, look)
-            return all(isinstance(told, tuple) and told[0] for _, told in seen)
+        def holds_everywhere() -> bool:
+            results = self._mesh.each(observers, lambda observer: observer.region, condition)
+            return all(isinstance(result, tuple) and result[0] for _, result in results)
 
-        poll(all_see, until=bool, within=within)
+        poll(holds_everywhere, until=bool, within=within)
 
-    def restart(self, region: str, *, only_one: bool = False) -> Look:
-        """Delete the pods that serve a cluster's DNS, or one of them, at once and without a grace.
-
-        Returns:
-            A look whether as many others are ready as there were before.
-        """
+    def restart(self, region: str, *, only_one: bool = False) -> Condition:
+        """Force-delete one or all CoreDNS pods, and return a condition: the original number is ready again."""
         from probes.runtime.permissions import DNS_NAMESPACE
 
         cluster = self._mesh.cluster(region)
         before = _servers(cluster)
-        gone = before[:1] if only_one else before
-        for pod in gone:
+        deleted = before[:1] if only_one else before
+        for pod in deleted:
             cluster.delete(f"/api/v1/namespaces/{DNS_NAMESPACE}/pods/{pod['metadata']['name']}", grace_seconds=0)
-        old = {pod["metadata"]["uid"] for pod in gone}
+        old = {pod["metadata"]["uid"] for pod in deleted}
 
-        def look(_cluster: Cluster, _observer: ProbePod) -> tuple[bool, str]:
+        def condition(_cluster: Cluster, _observer: ProbePod) -> tuple[bool, str]:
             serving = [pod for pod in _servers(cluster) if _ready(pod) and pod["metadata"]["uid"] not in old]
             return len(serving) >= len(before), f"{len(serving)} of {len(before)} DNS servers are ready"
 
-        return look
+        return condition
 
     def recreate_member(self, region: str) -> tuple[str, IPv4Address, IPv4Address]:
-        """Delete the last database pod of a region and wait until another one has its name and an address.
+        """Delete a region's highest-ordinal database pod and wait until its replacement has an IP address.
 
         Returns:
-            Its full name, the address that it had, and the one that it has.
+            (FQDN, old address, new address).
 
         Raises:
-            ProbeError: there is none, the API refused, or it did not come back in time.
+            ProbeError: the pod does not exist, an API request failed, or the replacement timed out.
         """
         from kube.errors import DeadlineExceeded, PodGone
         from probes.runtime.deploy import ipv4_of
@@ -98,24 +91,24 @@ class Nameservers:
         cluster.delete(f"/api/v1/namespaces/{namespace}/pods/{pod}", grace_seconds=1)
 
         def address() -> IPv4Address | None:
-            found = self._find(region)
-            fresh = found is not None and found["metadata"]["uid"] != before["metadata"]["uid"]
-            return ipv4_of(found) if found and fresh else None
+            current = self._find(region)
+            fresh = current is not None and current["metadata"]["uid"] != before["metadata"]["uid"]
+            return ipv4_of(current) if current and fresh else None
 
-        new = poll(address, until=lambda found: found is not None, within=BACK_WITHIN)
+        new = poll(address, until=lambda current: current is not None, within=BACK_WITHIN)
         if new is None:
             raise DeadlineExceeded(f"{region}: no new pod {pod} after {BACK_WITHIN.total_seconds():g} s")
         return name, old, new
 
     def member(self, region: str) -> tuple[str, IPv4Address | None]:
-        """Full name and present address of the pod that `recreate_member` recreates."""
+        """Return the FQDN and current address of the pod that `recreate_member` deletes."""
         from probes.runtime.deploy import ipv4_of
 
-        found = self._find(region)
-        return self._last_member(region)[2], ipv4_of(found) if found else None
+        current = self._find(region)
+        return self._last_member(region)[2], ipv4_of(current) if current else None
 
     def _last_member(self, region: str) -> tuple[str, str, str]:
-        """Namespace, name and full name of a region's last database pod."""
+        """Return (namespace, name, FQDN) of a region's highest-ordinal database pod."""
         plan = self._mesh.fleet.plan
         database = database_of(plan)
         pod = f"{database.service}-{database.replicas - 1}"
@@ -126,61 +119,60 @@ class Nameservers:
         selector = f"metadata.namespace={namespace},metadata.name={pod}"
         return next(iter(self._mesh.cluster(region).items("/api/v1/pods", fieldSelector=selector)), None)
 
-    def leads_to(self, name: str, addresses: Collection[IPv4Address], patience: timedelta = timedelta(0)) -> Look:
-        """Whether a name leads to exactly these addresses, asked of the observer's cluster, and again for so long."""
+    def leads_to(self, name: str, addresses: Collection[IPv4Address], patience: timedelta = timedelta(0)) -> Condition:
+        """Return a condition: `name` resolves to exactly `addresses`, with retries until `timeout`."""
 
-        def good(answer: DnsAnswer) -> bool:
-            return set(answer.addresses) == set(addresses)
+        def is_expected(response: DnsAnswer) -> bool:
+            return set(response.addresses) == set(addresses)
 
-        return self._asks(lambda: [name], good, patience=patience)
+        return self._asks(lambda: [name], is_expected, patience=patience)
 
-    def forwards_to(self, *regions: str) -> Look:
-        """Whether questions for the zones of these regions come to a server that knows them, each time a new name.
+    def forwards_to(self, *regions: str) -> Condition:
+        """Return a condition: queries for these regions' zones get a definitive response.
 
-        As resolvers do, it asks again before it gives up: a question that is on its way to a server while that ends
-        is lost, whatever the design.
+        Random names bypass caches. Queries are retried because one in flight to a terminating server is always lost.
         """
         plan = self._mesh.fleet.plan
 
         def names() -> list[str]:
-            return [f"nobody-{secrets.token_hex(4)}.{zone_of(plan, region)}" for region in regions]
+            return [f"nonexistent-{secrets.token_hex(4)}.{zone_of(plan, region)}" for region in regions]
 
-        return self._asks(names, lambda answer: answer.code in ANSWERED, patience=PATIENCE)
+        return self._asks(names, lambda response: response.code in ANSWERED, patience=PATIENCE)
 
-    def resolves_as_fast(self, *names: str) -> Look:
-        """Whether these names have addresses, each within the time that an answer may take."""
+    def resolves_as_fast(self, *names: str) -> Condition:
+        """Return a condition: every name resolves within `budgets.dns_answer`."""
         budget = self._mesh.fleet.plan.budgets.dns_answer.total_seconds()
-        return self._asks(lambda: list(names), lambda answer: bool(answer.addresses) and answer.seconds <= budget)
+        return self._asks(lambda: list(names), lambda response: bool(response.addresses) and response.seconds <= budget)
 
     def _asks(
         self,
         names: Callable[[], list[str]],
-        good: Callable[[DnsAnswer], bool],
+        is_expected: Callable[[DnsAnswer], bool],
         *,
         patience: timedelta = timedelta(0),
-    ) -> Look:
+    ) -> Condition:
         from probes.observers.dns.resolution import DNS_PORT, Question, ask_names
 
         plan = self._mesh.fleet.plan
 
-        def look(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
+        def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
             server = plan.region(observer.region).dns_address
 
-            def ask() -> list[DnsAnswer]:
-                questions = [
+            def resolve() -> list[DnsAnswer]:
+                queries = [
                     Question(server, DNS_PORT, observer.region, False, Purpose.LOCAL, name, "") for name in names()
                 ]
-                return ask_names(cluster, observer, questions, timeout=TIMEOUT_S)
+                return ask_names(cluster, observer, queries, timeout=TIMEOUT_S)
 
-            answers = poll(ask, until=lambda found: all(map(good, found)), within=patience)
-            bad = [answer for answer in answers if not good(answer)]
-            return not bad, f"{bad[0].name}: {told(bad[0])} after {bad[0].seconds:.1f} s" if bad else ""
+            responses = poll(resolve, until=lambda batch: all(map(is_expected, batch)), within=patience)
+            failed = [response for response in responses if not is_expected(response)]
+            return not failed, f"{failed[0].name}: {told(failed[0])} after {failed[0].seconds:.1f} s" if failed else ""
 
-        return look
+        return condition
 
 
 def _servers(cluster: Cluster) -> list[KubeObject]:
-    """The pods that serve DNS, those that are being deleted too."""
+    """List the CoreDNS pods, including terminating ones."""
     from probes.observers.dns.resolution import DNS_LABEL
     from probes.runtime.permissions import DNS_NAMESPACE
 

@@ -1,4 +1,4 @@
-"""A service that spans the clusters, behind which a check has pods come and go."""
+"""Create a global (Cilium) or federated (Calico) Service and observe changes to its backends."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ if TYPE_CHECKING:
     from kube.cluster import Cluster
     from probes.runtime.mesh import Mesh
     from probes.runtime.probe_pods import ProbePod, ProbeSet
-    from scenarios.pod_churn import Churn, Look
+    from scenarios.pod_churn import Churn, Condition
 
 
 class SpanningService:
-    """A service of the same name in every cluster, as it is seen by standing probes."""
+    """A Service with the same name in every cluster, backed by probe pods."""
 
     def __init__(self, mesh: Mesh, probe_set: ProbeSet, churn: Churn) -> None:
         from probes.observers import SPANNING
@@ -26,44 +26,44 @@ class SpanningService:
         self._service = OwnService(SPANNING[mesh.fleet.plan.cni])
 
     def is_declared(self, region: str) -> bool:
-        """Have it in every cluster, with the check's own pods behind it in that region and standing ones in the others.
+        """Create the Service, backed by churn pods in `region` and by the run's probe pods elsewhere.
 
-        Where a cluster does not let us, that is written down.
+        Return whether this succeeded in every cluster. Failures are recorded as gaps.
         """
         from probes.observers.control_plane.global_service import declare_service
 
-        newcomers = {region: self._churn.run}
-        self._service = declare_service(self._mesh, self._standing, self._service.kind, newcomers)
+        run_labels = {region: self._churn.run}
+        self._service = declare_service(self._mesh, self._standing, self._service.kind, run_labels)
         for gap in self._service.gaps:
             self._churn.miss(gap.region, gap.subject, gap.error)
         return not self._service.gaps
 
-    def has_behind(self, pod: ProbePod) -> Look:
-        """Whether that pod is behind it by what is known on the observer's node."""
+    def has_behind(self, pod: ProbePod) -> Condition:
+        """Return a condition: the observer's node lists `pod` as a backend."""
 
-        def look(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
-            known = self._service.backends(cluster, observer)
-            return pod.address in known, f"{count(len(known), 'backend')} known there"
+        def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
+            backends = self._service.backends(cluster, observer)
+            return pod.address in backends, f"{count(len(backends), 'backend')} listed"
 
-        return look
+        return condition
 
-    def loses_connections(self, pod: ProbePod) -> Look:
-        """Whether nobody answers some of so many connections that one would go to that pod if it were behind it."""
+    def loses_connections(self, pod: ProbePod) -> Condition:
+        """Return a condition: a connection fails in a batch large enough to hit `pod` if it is still a backend."""
         from probes.observers.control_plane.global_service import WITHIN, lost_connections
         from probes.runtime.agent_client import ask_probe
 
-        behind = (*self._churn.standing(on_host=False, outside=pod.region), pod)
+        backends = (*self._churn.standing(on_host=False, outside=pod.region), pod)
 
-        def look(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
-            operation = {"op": "probe", "batches": [self._service.connections(observer, behind)]}
+        def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
+            operation = {"op": "probe", "batches": [self._service.connections(observer, backends)]}
             (batch,) = ask_probe(cluster, observer, operation, within=WITHIN)["batches"]
             lost = lost_connections(batch)
             return bool(lost), f"{len(lost)} of {batch['count']}: {lost[0]}" if lost else ""
 
-        return look
+        return condition
 
     def close(self) -> None:
-        """Remove it."""
+        """Delete the Service from every cluster."""
         from probes.observers.control_plane.global_service import withdraw_service
 
         withdraw_service(self._mesh, self._service)

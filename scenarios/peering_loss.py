@@ -1,4 +1,4 @@
-"""A peering of two regions' networks, taken away and brought back; and who answers whom on the underlay meanwhile."""
+"""Remove and restore the VPC peering between two regions while pinging between nodes."""
 
 from __future__ import annotations
 
@@ -26,57 +26,57 @@ BACK_WITHIN = timedelta(seconds=60)
 
 
 class Peerings:
-    """Takes peerings away where somebody may: at the routers between the regions, which only a lab lets us use."""
+    """Removes peering routes from the regional routers, which are accessible only in the lab."""
 
     def __init__(self, mesh: Mesh, probe_set: ProbeSet) -> None:
         self._mesh = mesh
-        # The last node of each region: a plain worker where there are any.
+        # Use the last node of each region, which is a worker if the region has any.
         self._hosts = {pod.region: pod for pod in probe_set.on_hosts()}
         self._pods = {pod.region: pod for pod in probe_set.on_pods()}
 
     @property
     def can_be_lost(self) -> bool:
-        """Whether this environment lets a peering be taken away."""
-        return any(post.stand is Stand.ROUTER for post in self._mesh.fleet.outposts)
+        """Whether the environment provides access to its routers."""
+        return any(point.stand is Stand.ROUTER for point in self._mesh.fleet.outposts)
 
     def lose(self, a: str, b: str) -> PeeringLoss:
-        """Ping between all regions before the peering goes, without it, and after.
+        """Ping between all regions before, during and after the loss of the peering between `a` and `b`.
 
         Raises:
-            ProbeError: a router did not do what it was told.
+            ProbeError: a router command failed.
         """
-        whole = self._mesh_is_whole(a, b)  # pods that do not reach each other now need not be waited for afterwards
+        was_connected = self._mesh_is_whole(a, b)  # wait for recovery only if pods are connected now
         trials = list(self._trials(Phase.BEFORE))
         gaps = []
         with self.lost(a, b):
             trials += self._trials(Phase.WITHOUT)
-        if whole and not poll(lambda: self._mesh_is_whole(a, b), until=bool, within=BACK_WITHIN):
+        if was_connected and not poll(lambda: self._mesh_is_whole(a, b), until=bool, within=BACK_WITHIN):
             reason = f"not within {BACK_WITHIN.total_seconds():g} s"
-            gaps.append(Gap(a, f"pods of {a} and {b} reach each other again after their peering came back", reason))
+            gaps.append(Gap(a, f"pod connectivity between {a} and {b} after the peering was restored", reason))
         trials += self._trials(Phase.AFTER)
         return PeeringLoss(a, b, tuple(trials), tuple(gaps))
 
     @contextmanager
     def lost(self, a: str, b: str) -> Iterator[None]:
-        """While this lasts, neither region's router has a route by their peering.
+        """Delete the peering's routes on both routers, and restore them on exit.
 
         Raises:
-            ProbeError: a router did not do what it was told.
+            ProbeError: a router command failed.
         """
         routes: list[tuple[Outpost, str]] = []
         try:
             for region, other in ((a, b), (b, a)):
                 router = self._router(region)
-                # A router's devices bear the names of the regions at their other ends.
-                shown = self._tell(router, "-4", "route", "show", "dev", other, "proto", "boot")
-                for route in filter(None, (line.strip() for line in shown.splitlines())):
-                    words = f"{route} dev {other}"
-                    routes.append((router, words))
-                    self._tell(router, "route", "del", *words.split())
+                # A router's interfaces are named after the peer regions.
+                output = self._tell(router, "-4", "route", "show", "dev", other, "proto", "boot")
+                for route in filter(None, (line.strip() for line in output.splitlines())):
+                    spec = f"{route} dev {other}"
+                    routes.append((router, spec))
+                    self._tell(router, "route", "del", *spec.split())
             yield
         finally:
-            for router, words in reversed(routes):
-                self._tell(router, "route", "replace", *words.split())
+            for router, spec in reversed(routes):
+                self._tell(router, "route", "replace", *spec.split())
 
     def _router(self, region: str) -> Outpost:
         from kube.errors import ProbeError
@@ -88,46 +88,45 @@ class Peerings:
         return router
 
     @staticmethod
-    def _tell(router: Outpost, *words: str) -> str:
+    def _tell(router: Outpost, *args: str) -> str:
         from kube.errors import ProbeError
         from probes.runtime.vantage_point import run
 
-        done = run(router, ["ip", *words], within=COMMAND_WITHIN)
-        if done.exit_code:
-            said = done.stderr.decode("utf-8", "replace").strip()
-            raise ProbeError(f"{router.name}: ip {' '.join(words)} ended with {done.exit_code}: {said}")
-        return done.stdout.decode("utf-8", "replace")
+        result = run(router, ["ip", *args], within=COMMAND_WITHIN)
+        if result.exit_code:
+            stderr = result.stderr.decode("utf-8", "replace").strip()
+            raise ProbeError(f"{router.name}: ip {' '.join(args)} exited with {result.exit_code}: {stderr}")
+        return result.stdout.decode("utf-8", "replace")
 
     def _trials(self, phase: Phase) -> Iterator[PairTrial]:
         for source, target, outcome, detail in self._ping(self._hosts):
             yield PairTrial(phase, source, target, outcome, detail)
 
     def _mesh_is_whole(self, a: str, b: str) -> bool:
-        """Whether pods of the two regions answer each other: what stands on the underlay has come back too."""
-        ends = {region: pod for region, pod in self._pods.items() if region in (a, b)}
-        return all(outcome is ProbeOutcome.OPEN for _a, _b, outcome, _said in self._ping(ends))
+        probes = {region: pod for region, pod in self._pods.items() if region in (a, b)}
+        return all(outcome is ProbeOutcome.OPEN for _a, _b, outcome, _detail in self._ping(probes))
 
-    def _ping(self, ends: dict[str, ProbePod]) -> list[tuple[str, str, ProbeOutcome, str]]:
-        """Every end pings every other, all at once."""
+    def _ping(self, probes: dict[str, ProbePod]) -> list[tuple[str, str, ProbeOutcome, str]]:
+        """Ping between all regions concurrently; return (source region, target region, outcome, detail)."""
         from kube.errors import ProbeError
         from probes.runtime.agent_client import ask_probe, column
 
         def ping(cluster: Cluster, source: ProbePod) -> list[tuple[ProbeOutcome, str]]:
             targets = [[str(target.address), 0, target.identity] for target in others(source)]
             batch = {"kind": "icmp", "targets": targets, "timeout": PING_TIMEOUT_S, "tries": TRIES}
-            (done,) = ask_probe(cluster, source, {"op": "probe", "batches": [batch]}, within=WITHIN)["batches"]
-            outcomes = zip(column(done, "outcome"), column(done, "detail"), strict=True)
+            (result,) = ask_probe(cluster, source, {"op": "probe", "batches": [batch]}, within=WITHIN)["batches"]
+            outcomes = zip(column(result, "outcome"), column(result, "detail"), strict=True)
             return [(ProbeOutcome(outcome), detail or "") for outcome, detail in outcomes]
 
         def others(source: ProbePod) -> list[ProbePod]:
-            return [end for end in ends.values() if end.region != source.region]
+            return [probe for probe in probes.values() if probe.region != source.region]
 
-        seen = []
-        for source, outcomes in self._mesh.each(ends.values(), lambda pod: pod.region, ping):
+        results = []
+        for source, outcomes in self._mesh.each(probes.values(), lambda pod: pod.region, ping):
             if isinstance(outcomes, ProbeError):
                 outcomes = [(ProbeOutcome.INCONCLUSIVE, str(outcomes))] * len(others(source))
-            seen += [
+            results += [
                 (source.region, target.region, outcome, detail)
                 for target, (outcome, detail) in zip(others(source), outcomes, strict=True)
             ]
-        return seen
+        return results

@@ -1,4 +1,4 @@
-"""Pods that come and go while others watch: what checks of change over time do to an environment, and see of it."""
+"""Create and delete probe pods, and measure how quickly other nodes converge on each change."""
 
 from __future__ import annotations
 
@@ -28,45 +28,41 @@ if TYPE_CHECKING:
     from probes.runtime.mesh import Mesh
     from storage.evidence import Evidence
 
-    Look: TypeAlias = Callable[[Cluster, ProbePod], tuple[bool, str]]
-    """Whether an observer sees what it looks for, and a remark; raises ProbeError when that cannot be told."""
+    Condition: TypeAlias = Callable[[Cluster, ProbePod], tuple[bool, str]]
+    """Evaluated at an observer pod; returns (holds, detail) or raises ProbeError."""
 
-    Watch: TypeAlias = tuple[str, Sequence[ProbePod], Look]
-    """What stands, in the words of the samples; who looks at it, and how."""
+    Invariant: TypeAlias = tuple[str, Sequence[ProbePod], Condition]
+    """(subject, observers, condition) for a condition that must hold continuously."""
 
 LINGER = timedelta(seconds=2)
-"""How long after its time a late observer is still asked, so that a verdict can say how late it was."""
+"""Polling continues this long past the budget, so that a verdict can report the overrun."""
 
 SETTLED_WITHIN = timedelta(seconds=5)
-"""How long a mesh may take to be in order before a check begins: an earlier one may have restarted something."""
+"""The timeout of the positive control. An earlier check may have restarted a component."""
 
 GONE_WITHIN = timedelta(seconds=30)
-"""How long a pod that was deleted may take to leave the API."""
 
 IN_A_ROW = 2
-"""So many looks must agree before an observer is believed to have noticed for good."""
+"""The consecutive matching samples after which an observer has converged."""
 
 KNOCK_TIMEOUT_S = 1.0
 CHOSEN_ADDRESS = "cni.projectcalico.org/ipAddrs"
-"""Pod annotation by which Calico gives a pod the address that is asked for."""
+"""Calico's pod annotation for requesting a specific IP address."""
 
 T = TypeVar("T")
 
 
 class Churn:
-    """Makes and removes probe pods during a check, and writes down what the standing probes see of it.
-
-    All its pods carry a run of their own, so that they can be removed without touching the standing probes, and expire
-    like every probe.
+    """Creates and deletes temporary probe pods, and records samples from the run's long-lived probe pods.
 
     Attributes:
-        run: value of their run label.
+        run: the run label of the temporary pods. It is distinct so that they can be deleted separately.
     """
 
     def __init__(self, mesh: Mesh, probe_set: ProbeSet) -> None:
         self._mesh = mesh
         self._standing = probe_set
-        # Several checks can be at it at once, in different processes.
+        # The suffix separates checks that run concurrently in different workers.
         self.run = churn_prefix(probe_set.run) + secrets.token_hex(3)
         self._number = 0
         self._changes: list[Change] = []
@@ -76,20 +72,20 @@ class Churn:
 
     @property
     def history(self) -> History:
-        """What was done and seen so far. A change ends where the next one of its subject begins."""
+        """The changes and samples so far. A change ends when the next change of its subject starts."""
         changes = []
-        for place, change in enumerate(self._changes):
-            later = [other.at for other in self._changes[place + 1 :] if other.subject == change.subject]
+        for index, change in enumerate(self._changes):
+            later = [other.at for other in self._changes[index + 1 :] if other.subject == change.subject]
             changes.append(replace(change, until=min(later, default=time.monotonic())))
         return History(tuple(changes), tuple(self._samples), tuple(self._gaps), tuple(self._remarks))
 
     def keep(self, evidence: Evidence) -> None:
-        """Keep what was done and seen: all of it for programs, and a timeline for people."""
+        """Save the history as JSON and as a Markdown timeline."""
         evidence.json("history.json", self.history)
         evidence.text("timeline.md", as_table(timeline(self.history)))
 
     def standing(self, *, on_host: bool, inside: str | None = None, outside: str | None = None) -> tuple[ProbePod, ...]:
-        """The standing probes of one kind: those of the region `inside`, or those of all but the region `outside`."""
+        """Return the long-lived probe pods in region `inside`, or in every region except `outside`."""
         return tuple(
             pod
             for pod in self._standing.pods
@@ -97,21 +93,21 @@ class Churn:
         )
 
     def lookouts(self, *, outside: str) -> tuple[ProbePod, ...]:
-        """One standing pod in each other region; that all nodes of a region see alike is for other checks to say."""
+        """Return one probe pod per other region. Other checks verify that a region's nodes agree."""
         pods = {pod.region: pod for pod in self.standing(on_host=False, outside=outside)}
         return tuple(pods.values())
 
     def start(self, region: str, node: str, address: IPv4Address | None = None, **spec: object) -> ProbePod:
-        """A new pod, running and listening.
+        """Create a probe pod and wait until it is ready.
 
         Args:
-            region: where.
-            node: where there; "" leaves it to the scheduler.
-            address: which it is to have, where the CNI grants wishes.
-            spec: what its spec says besides, or otherwise.
+            region: the target cluster.
+            node: the node name; "" leaves the choice to the scheduler.
+            address: the IP address to request (Calico only).
+            spec: overrides for the pod spec.
 
         Raises:
-            ProbeError: it did not come to run.
+            ProbeError: the pod did not become ready.
         """
         from probes.runtime import deploy
 
@@ -123,14 +119,14 @@ class Churn:
             manifest["metadata"]["annotations"][CHOSEN_ADDRESS] = json.dumps([str(address)])
         manifest["spec"] |= spec
         self._mesh.cluster(region).create(f"/api/v1/namespaces/{pod.namespace}/pods", manifest)
-        wanted = replace(self._standing, run=self.run, pods=(pod,), created_namespaces=(), gaps=())
-        return deploy.wait_ready(self._mesh, wanted).pods[0]
+        probe_set = replace(self._standing, run=self.run, pods=(pod,), created_namespaces=(), gaps=())
+        return deploy.wait_ready(self._mesh, probe_set).pods[0]
 
     def stop(self, pod: ProbePod, *, evicted: bool = False) -> None:
-        """Delete that pod, or have it evicted, and wait until the API does not list it any more.
+        """Delete or evict a pod and wait until the API no longer lists it.
 
         Raises:
-            ProbeError: the API refused, or the pod is still there when the time is over.
+            ProbeError: an API request failed or the deletion timed out.
         """
         from kube.errors import DeadlineExceeded
         from probes.runtime.deploy import RUN
@@ -138,34 +134,34 @@ class Churn:
         cluster = self._mesh.cluster(pod.region)
         path = f"/api/v1/namespaces/{pod.namespace}/pods"
         if evicted:
-            named = {"name": pod.name, "namespace": pod.namespace}
-            eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": named}
+            metadata = {"name": pod.name, "namespace": pod.namespace}
+            eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": metadata}
             cluster.create(f"{path}/{pod.name}/eviction", eviction)
         else:
             cluster.delete(f"{path}/{pod.name}", grace_seconds=1)
         selector = f"{RUN}={self.run}"
-        there = poll(
+        exists = poll(
             lambda: any(item["metadata"]["name"] == pod.name for item in cluster.items(path, labelSelector=selector)),
             until=lambda listed: not listed,
             within=GONE_WITHIN,
         )
-        if there:
-            patience = f"{GONE_WITHIN.total_seconds():g} s"
-            raise DeadlineExceeded(f"{pod.identity} is still there {patience} after it was deleted")
+        if exists:
+            timeout = f"{GONE_WITHIN.total_seconds():g} s"
+            raise DeadlineExceeded(f"{pod.identity} still exists {timeout} after it was deleted")
 
     def miss(self, region: str, subject: str, reason: str) -> None:
-        """Write down that something could not be done or seen, and why."""
+        """Record a step or observation that failed."""
         self._gaps.append(Gap(region, subject, reason))
 
     def remark(self, text: str) -> None:
-        """Write down what the reader of the verdict should know."""
+        """Add a warning to the verdict."""
         self._remarks.append(text)
 
     def follow(
         self,
         subject: str,
         observers: Sequence[ProbePod],
-        look: Look,
+        condition: Condition,
         *,
         appears: bool,
         budget: timedelta,
@@ -173,125 +169,111 @@ class Churn:
         layer: Layer | None = None,
         since: float | None = None,
     ) -> bool:
-        """Something has come or gone: have all observers look until each has noticed twice in a row, or is late.
+        """Record a change, poll until all observers converge or time out, and return whether all converged.
 
         Args:
-            subject: what came or went.
-            observers: standing probes.
-            look: run at an observer's cluster, for the observer.
-            appears: it came; else it went.
-            budget: how long noticing may take.
-            cause: what it would mean if it took longer.
-            layer: where the trouble would sit then, when that is not where the requirement is.
-            since: when it came or went, by the monotonic clock; by default now.
-
-        Returns:
-            Whether all have noticed.
+            subject: the object that was added or removed.
+            observers: the probe pods at which the condition is evaluated.
+            condition: tests whether the subject is present.
+            appears: true for an addition, false for a removal.
+            budget: the allowed convergence time.
+            cause: the likely cause if the budget is exceeded.
+            layer: the layer of that cause, if it differs from the requirement's.
+            since: the time of the change (s, monotonic); now by default.
         """
         names = tuple(observer.identity for observer in observers)
         at = time.monotonic() if since is None else since
         self._changes.append(Change(subject, at, appears, float("inf"), names, budget, cause, layer))
-        in_a_row = dict.fromkeys(observers, 0)
+        streaks = dict.fromkeys(observers, 0)
 
-        def all_noticed() -> bool:
-            waiting = [observer for observer in observers if in_a_row[observer] < IN_A_ROW]
-            for observer, sample in self._look_once([(subject, observer, look) for observer in waiting]):
+        def all_converged() -> bool:
+            waiting = [observer for observer in observers if streaks[observer] < IN_A_ROW]
+            for observer, sample in self._look_once([(subject, observer, condition) for observer in waiting]):
                 if sample.present is not None:
-                    in_a_row[observer] = in_a_row[observer] + 1 if sample.present is appears else 0
-            return all(count >= IN_A_ROW for count in in_a_row.values())
+                    streaks[observer] = streaks[observer] + 1 if sample.present is appears else 0
+            return all(count >= IN_A_ROW for count in streaks.values())
 
-        return poll(all_noticed, until=bool, within=budget + LINGER)
+        return poll(all_converged, until=bool, within=budget + LINGER)
 
-    def watch(self, watches: Sequence[Watch], *, lasting: timedelta, cause: str | None = None) -> None:
-        """Something was done that nobody should notice: have all observers look for a while, again and again.
-
-        Args:
-            watches: what stands, who looks, and how.
-            lasting: for how long.
-            cause: what it would mean if it did not stand all the time.
-        """
-        looks = self._to_stand(watches, cause)
-        poll(lambda: self._look_once(looks), until=lambda _: False, within=lasting)
+    def watch(self, invariants: Sequence[Invariant], *, lasting: timedelta, cause: str | None = None) -> None:
+        """Sample invariants for `duration`. `cause` is reported as the likely cause if one is violated."""
+        checks = self._to_stand(invariants, cause)
+        poll(lambda: self._look_once(checks), until=lambda _: False, within=lasting)
 
     @contextmanager
-    def watching(self, watches: Sequence[Watch], *, cause: str | None = None) -> Iterator[None]:
-        """As `watch`, for as long as this lasts, beside whatever is done and followed meanwhile."""
-        looks, over = self._to_stand(watches, cause), threading.Event()
-        with ThreadPoolExecutor(max_workers=1, thread_name_prefix="watching") as beside:
-            watched = beside.submit(
-                lambda: poll(lambda: self._look_once(looks), until=lambda _: over.is_set(), within=timedelta.max)
+    def watching(self, invariants: Sequence[Invariant], *, cause: str | None = None) -> Iterator[None]:
+        """Sample invariants in a background thread until the context exits."""
+        checks, stopped = self._to_stand(invariants, cause), threading.Event()
+        with ThreadPoolExecutor(max_workers=1, thread_name_prefix="watching") as executor:
+            future = executor.submit(
+                lambda: poll(lambda: self._look_once(checks), until=lambda _: stopped.is_set(), within=timedelta.max)
             )
             try:
                 yield
             finally:
-                over.set()
-        watched.result()
+                stopped.set()
+        future.result()
 
-    def _to_stand(self, watches: Sequence[Watch], cause: str | None) -> list[tuple[str, ProbePod, Look]]:
-        """Write down what is to stand from now on; who is to look at it, and how."""
+    def _to_stand(self, invariants: Sequence[Invariant], cause: str | None) -> list[tuple[str, ProbePod, Condition]]:
+        """Record each invariant as a change with a zero budget; return (subject, observer, condition) tuples."""
         at = time.monotonic()
-        for subject, observers, _ in watches:
+        for subject, observers, _ in invariants:
             names = tuple(observer.identity for observer in observers)
             self._changes.append(Change(subject, at, True, float("inf"), names, timedelta(0), cause))
-        return [(subject, observer, look) for subject, observers, look in watches for observer in observers]
+        return [
+            (subject, observer, condition) for subject, observers, condition in invariants for observer in observers
+        ]
 
-    def _look_once(self, looks: Sequence[tuple[str, ProbePod, Look]]) -> list[tuple[ProbePod, Sample]]:
-        """Have every observer look at its subject, at the same time; what they see is written down."""
+    def _look_once(self, checks: Sequence[tuple[str, ProbePod, Condition]]) -> list[tuple[ProbePod, Sample]]:
+        """Evaluate all conditions concurrently and record the samples."""
 
-        def look_once(cluster: Cluster, item: tuple[str, ProbePod, Look]) -> Sample:
-            subject, observer, look = item
-            asked = time.monotonic()
-            present, detail = look(cluster, observer)
-            return Sample(observer.identity, subject, asked, time.monotonic(), present, detail)
+        def take_sample(cluster: Cluster, item: tuple[str, ProbePod, Condition]) -> Sample:
+            subject, observer, condition = item
+            started = time.monotonic()
+            present, detail = condition(cluster, observer)
+            return Sample(observer.identity, subject, started, time.monotonic(), present, detail)
 
-        seen = []
-        for (subject, observer, _), sample in self._mesh.each(looks, lambda item: item[1].region, look_once):
+        results = []
+        for (subject, observer, _), sample in self._mesh.each(checks, lambda item: item[1].region, take_sample):
             if not isinstance(sample, Sample):
                 now = time.monotonic()
                 sample = Sample(observer.identity, subject, now, now, None, str(sample))
             self._samples.append(sample)
-            seen.append((observer, sample))
-        return seen
+            results.append((observer, sample))
+        return results
 
-    def in_order(self, region: str, observers: Sequence[ProbePod], look: Look, *, what: str) -> bool:
-        """The positive control: whether every observer sees what has been standing all the time.
+    def in_order(self, region: str, observers: Sequence[ProbePod], condition: Condition, *, what: str) -> bool:
+        """Run the positive control: return whether the condition holds at every observer before any change.
 
-        Without it nothing can be learnt from what becomes of a newcomer, and waiting for it would only cost time; what
-        is missing is written down.
-
-        Args:
-            region: where the thing stands.
-            observers: standing probes.
-            look: run at an observer's cluster, for the observer.
-            what: what they should see ("the standing pod 192.168.0.66").
+        A failure is recorded as a gap in `region`, with `what` as its subject.
         """
 
-        def missing() -> str:
-            for observer, seen in self._mesh.each(observers, lambda observer: observer.region, look):
-                present, detail = seen if isinstance(seen, tuple) else (False, str(seen))
+        def first_failure() -> str:
+            for observer, result in self._mesh.each(observers, lambda observer: observer.region, condition):
+                present, detail = result if isinstance(result, tuple) else (False, str(result))
                 if not present:
-                    return f"{observer.identity} does not see it, before anything was changed: {detail}"
+                    return f"control failed at {observer.identity} before any change: {detail}"
             return ""
 
-        complaint = poll(missing, until=lambda complaint: not complaint, within=SETTLED_WITHIN)
-        if complaint:
-            self.miss(region, what, complaint)
-        return not complaint
+        failure = poll(first_failure, until=lambda failure: not failure, within=SETTLED_WITHIN)
+        if failure:
+            self.miss(region, what, failure)
+        return not failure
 
-    def noticed(self, observers: Sequence[ProbePod], look: Look) -> bool:
-        """Whether any observer sees it now, before it is to be followed; nothing is written down."""
-        seen = self._mesh.each(observers, lambda observer: observer.region, look)
-        return any(isinstance(told, tuple) and told[0] for _, told in seen)
+    def noticed(self, observers: Sequence[ProbePod], condition: Condition) -> bool:
+        """Return whether the condition holds at any observer, without recording samples."""
+        results = self._mesh.each(observers, lambda observer: observer.region, condition)
+        return any(isinstance(result, tuple) and result[0] for _, result in results)
 
     def addressing(self) -> Addressing:
-        """Pools and blocks as they are now."""
+        """Read the current IP pools and IPAM blocks."""
         from probes.observers import observe
 
         addressing: Addressing = observe("addressing", self._mesh, self._standing)
         return addressing
 
     def block_is(self, cidr: IPv4Network, *, owned: bool, within: timedelta) -> bool:
-        """Wait until a block is owned, or is owned no more; whether it came to that in time."""
+        """Wait until an IPAM block gains or loses its node affinity; return False on timeout."""
         return (
             poll(
                 lambda: any(block.cidr == cidr and block.node for block in self.addressing().blocks),
@@ -302,10 +284,10 @@ class Churn:
         )
 
     def restart_routing_agent(self, region: str, node: str, within: timedelta) -> None:
-        """Delete the pod of the node's routing agent, and wait until another one runs in its place.
+        """Delete the node's calico-node or Cilium agent pod and wait for its replacement.
 
         Raises:
-            ProbeError: there is none, the API refused, or no other one runs when the time is over.
+            ProbeError: the node has no agent, an API request failed, or the replacement timed out.
         """
         from kube.errors import DeadlineExceeded, PodGone
         from probes.observers.cilium.api import cilium_pods
@@ -326,61 +308,60 @@ class Churn:
             raise DeadlineExceeded(f"{region}: no new routing agent runs on {node} after {within.total_seconds():g} s")
 
     @staticmethod
-    def answers(target: ProbePod) -> Look:
-        """Whether that pod answers both a ping and a TCP connection, the latter by its own name."""
+    def answers(target: ProbePod) -> Condition:
+        """Return a condition: `target` responds to both ICMP and TCP, and identifies itself over TCP."""
 
-        def look(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
+        def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
             outcomes = _knock(cluster, observer, target)
             return all(outcome == "open" for outcome, _ in outcomes.values()), _told(outcomes)
 
-        return look
+        return condition
 
     @staticmethod
-    def still_answers(target: ProbePod) -> Look:
-        """Whether a pod's address still answers a ping, or a TCP connection by the pod's name."""
+    def still_answers(target: ProbePod) -> Condition:
+        """Return a condition: `target` responds to ICMP, or identifies itself over TCP."""
 
-        def look(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
+        def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
             outcomes = _knock(cluster, observer, target)
             return any(outcome == "open" for outcome, _ in outcomes.values()), _told(outcomes)
 
-        return look
+        return condition
 
-    def holds_routes(self, prefixes: Collection[IPv4Network]) -> Look:
-        """Whether the observer's node forwards by a route to each of exactly these prefixes."""
+    def holds_routes(self, prefixes: Collection[IPv4Network]) -> Condition:
+        """Return a condition: the FIB or tunnel map of the observer's node has an exact match for every prefix."""
         from probes.observers.cilium.forwarding import tunnelled_prefixes
         from probes.observers.routing.kernel import routed_prefixes
 
         forwarded = self._of_cni(routed_prefixes, tunnelled_prefixes)
         plan = self._mesh.fleet.plan
 
-        def look(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
+        def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
             missing = set(prefixes) - forwarded(cluster, observer, plan)
             return not missing, f"no route to {listed(sorted(missing))}" if missing else ""
 
-        return look
+        return condition
 
-    def is_in_session(self) -> Look:
-        """Whether the routing agent of the observer's node has heard everybody whom it learns routes from to the end.
+    def is_in_session(self) -> Condition:
+        """Return a condition: the routing agent on the observer's node has synchronized with all its peers.
 
-        Routes alone do not tell: the kernel keeps those of an agent that has gone, on purpose, and until then.
+        The FIB cannot show this, because it retains stale routes during a graceful restart.
         """
         from probes.observers.calico.routing import lost_peers
         from probes.observers.cilium.federation import lost_clusters
 
         lost = self._of_cni(lost_peers, lost_clusters)
 
-        def look(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
+        def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
             missing = lost(cluster, observer)
-            return not missing, f"down, or not heard to the end: {listed(sorted(missing))}" if missing else ""
+            return not missing, f"down or not synchronized: {listed(sorted(missing))}" if missing else ""
 
-        return look
+        return condition
 
     def _of_cni(self, calico: T, cilium: T) -> T:
-        """What goes with the environment's CNI."""
         return {Cni.CALICO_BGP: calico, Cni.CILIUM_CLUSTERMESH: cilium}[self._mesh.fleet.plan.cni]
 
     def close(self) -> None:
-        """Remove all pods that were made here."""
+        """Delete all temporary pods."""
         from probes.runtime import deploy
 
         if self._number:
@@ -388,8 +369,8 @@ class Churn:
 
 
 def as_table(lines: Sequence[Noticed]) -> str:
-    """A timeline as a table: what was done when, and who had noticed after how many seconds, against the budget."""
-    rows = ["| s | what was done | seen by | after (s) | budget (s) | |", "| --- | --- | --- | --- | --- | --- |"]
+    """Format a convergence timeline as a Markdown table."""
+    rows = ["| s | change | observer | after (s) | budget (s) | |", "| --- | --- | --- | --- | --- | --- |"]
     for line in lines:
         late = line.budget is not None and (line.after is None or line.after > line.budget)
         after = "never" if line.after is None else f"{line.after:g}"
@@ -400,11 +381,7 @@ def as_table(lines: Sequence[Noticed]) -> str:
 
 
 def _knock(cluster: Cluster, observer: ProbePod, target: ProbePod) -> dict[str, tuple[str, str]]:
-    """Outcome and detail of one ping and one TCP connection.
-
-    Raises:
-        ProbeError: the observer's own listener did not answer it: what it saw proves nothing.
-    """
+    """Return {"ping" | "TCP": (outcome, detail)}. Raises ProbeError if the observer's control probe fails."""
     from probes.runtime.agent_client import ask_probe, column
 
     address, port, identity = target.control
@@ -413,8 +390,8 @@ def _knock(cluster: Cluster, observer: ProbePod, target: ProbePod) -> dict[str, 
         {"kind": "tcp", "targets": [[address, port, identity]], "timeout": KNOCK_TIMEOUT_S, "tries": 1},
     ]
     operation = {"op": "probe", "batches": batches}
-    answer = ask_probe(cluster, observer, operation, within=timedelta(seconds=4 * KNOCK_TIMEOUT_S))
-    results = zip(("ping", "TCP"), answer["batches"], strict=True)
+    response = ask_probe(cluster, observer, operation, within=timedelta(seconds=4 * KNOCK_TIMEOUT_S))
+    results = zip(("ping", "TCP"), response["batches"], strict=True)
     return {kind: (column(batch, "outcome")[0], column(batch, "detail")[0] or "") for kind, batch in results}
 
 

@@ -1,4 +1,4 @@
-"""An outage that was made on purpose, and all that was seen of it, on one clock."""
+"""Facts recorded during an injected outage: timeline, SQL history, network samples and pod states."""
 
 from __future__ import annotations
 
@@ -12,45 +12,45 @@ from analysis.history.operation import Operation
 
 
 class Moment(str, Enum):
-    """Moments of an outage, in their order. `Event.at` of each."""
+    """The milestones of an outage, in chronological order."""
 
     STEADY = "steady"
-    """The database was whole, and clients were served."""
+    """The baseline starts: the database is fully replicated and serves clients."""
 
-    BEGUN = "begun"
-    """The first harmful command was about to be given."""
+    BEGUN = "injecting"
+    """Fault injection starts."""
 
     EFFECTIVE = "effective"
-    """The fault was seen to have its effect."""
+    """The fault has taken effect."""
 
     HEALING = "healing"
-    """The first healing command was about to be given."""
+    """Removal of the fault starts."""
 
-    REST = "rest"
-    """Of several lost regions one had returned, and the others were about to. Missing where all came at once."""
+    REST = "healing-remainder"
+    """One failed region is restored and the others follow. Absent if all are restored at once."""
 
     HEALED = "healed"
-    """All healing commands had been given."""
+    """The fault is removed."""
 
-    WHOLE = "whole"
-    """The database was whole again: all nodes live, nothing lacking replicas. Missing when that did not come."""
+    WHOLE = "recovered"
+    """All nodes are live and all data is fully replicated. Absent if recovery timed out."""
 
     ENDED = "ended"
-    """The last client was done."""
+    """The workload has stopped."""
 
 
 @dataclass(frozen=True)
 class Event:
-    """One moment, with a remark."""
+    """The time at which a milestone was reached."""
 
-    moment: Moment
+    milestone: Moment
     at: float
     detail: str = ""
 
 
 @dataclass(frozen=True)
 class PathSample:
-    """Whether a probe of one region answered one of another (TCP, new connection), at that time."""
+    """The result of a TCP connect probe from one region to another."""
 
     at: float
     source: str
@@ -60,7 +60,7 @@ class PathSample:
 
 @dataclass(frozen=True)
 class RouteSample:
-    """How many of a remote region's blocks a region had routes to (BGP), or nodes in its tunnel map (Cilium)."""
+    """The number of routes (Calico) or tunnel map entries (Cilium) that a region has for a remote region."""
 
     at: float
     region: str
@@ -70,11 +70,11 @@ class RouteSample:
 
 @dataclass(frozen=True)
 class NameSample:
-    """What a region's DNS said to a probe there that asked for the members of a remote region's database, or its own.
+    """The response of cluster DNS in `region` to a query for the database's Service in `remote`.
 
     Attributes:
-        code: of the answer ("NOERROR", "NXDOMAIN"); "" when none came.
-        addresses: how many there were in it.
+        code: the RCODE, such as "NXDOMAIN"; "" without a response.
+        addresses: the number of A records.
     """
 
     at: float
@@ -86,11 +86,11 @@ class NameSample:
 
 @dataclass(frozen=True)
 class NodeSight:
-    """What a database pod said of itself on its console port, seen from its own region.
+    """The readiness that a database pod reports on its HTTP port, probed from its own region.
 
     Attributes:
-        ready: its answer for readiness; None when it gave none.
-        role: as `NodeRole`, "" when not told.
+        ready: None if the pod did not respond.
+        role: a `NodeRole` value; "" if not reported.
     """
 
     at: float
@@ -102,12 +102,12 @@ class NodeSight:
 
 @dataclass(frozen=True)
 class PodEnd:
-    """How a pod that was told to end did end.
+    """The termination of a database pod.
 
     Attributes:
-        seconds: from the order to its end.
-        exit_code: of its database container, None when not seen.
-        grace: what it had (s).
+        seconds: the time from the request to the exit; None if not observed.
+        exit_code: the exit code of the database container; None if not observed.
+        grace: the termination grace period (s).
     """
 
     region: str
@@ -119,30 +119,21 @@ class PodEnd:
 
 @dataclass(frozen=True)
 class Outage:
-    """One outage: what was done, what clients got, what the network and the database showed.
+    """The record of one outage.
 
-    All times are seconds of the runner's monotonic clock; `wall` is the wall clock's time at monotonic `origin`.
+    Timestamps are seconds on the runner's monotonic clock; `wall` is the Unix time at monotonic `origin`.
 
     Attributes:
-        name: of the experiment ("pods-us-east-1").
-        engine: of the database, as in `Database.engine`.
-        version: likewise.
-        mode: what was done.
-        regions: to whom.
-        primary: region of the primary, or of the workload's leaseholders, before; "" when not known.
-        events: the moments, in order.
-        operations: of all clients, from before the fault until after the healing.
-        finals: the reads of everything once the database was whole, one of each kind from each region.
-        rereads: reads, after those, of the ledgers that clients of earlier outages had written, from each region.
-        paths: reachability between regions meanwhile.
-        routes: likewise, what the mesh's control planes knew.
-        names: likewise, what DNS knew of the database.
-        sights: likewise, what database pods said of themselves.
+        name: the experiment's name, such as "pods-us-east-1".
+        regions: the regions that the fault targets.
+        primary: the region of the primary, or of the workload's leaseholders, before the fault; "" if unknown.
+        operations: the history of all clients, from the baseline until after recovery.
+        finals: the final reads of every key from every region.
+        rereads: later reads, from every region, of the ledgers of earlier outages.
         before: the database pods before the fault.
-        after: likewise, at the end.
-        ends: of pods that were told to end.
-        seconds: how long the experiment took in all.
-        remarks: for the reader of the timeline.
+        after: the database pods at the end.
+        seconds: the duration of the experiment.
+        remarks: notes shown below the timeline.
     """
 
     name: str
@@ -160,7 +151,7 @@ class Outage:
     paths: tuple[PathSample, ...] = ()
     routes: tuple[RouteSample, ...] = ()
     names: tuple[NameSample, ...] = ()
-    sights: tuple[NodeSight, ...] = ()
+    readiness: tuple[NodeSight, ...] = ()
     before: tuple[DatabasePod, ...] = ()
     after: tuple[DatabasePod, ...] = ()
     ends: tuple[PodEnd, ...] = ()
@@ -168,6 +159,6 @@ class Outage:
     remarks: tuple[str, ...] = ()
     gaps: tuple[Gap, ...] = ()
 
-    def at(self, moment: Moment) -> float | None:
-        """When that moment was; None when it did not come."""
-        return next((event.at for event in self.events if event.moment is moment), None)
+    def at(self, milestone: Moment) -> float | None:
+        """Return the time of a milestone, or None if it was not reached."""
+        return next((event.at for event in self.events if event.milestone is milestone), None)

@@ -1,1 +1,1 @@
-"""Histories: what clients asked of the database and what came of it, and what such a history proves."""
+"""Jepsen-style consistency checkers for the operation history of SQL clients."""

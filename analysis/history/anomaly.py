@@ -1,4 +1,4 @@
-"""What a history may show that a correct database never does."""
+"""The consistency anomalies that the history checkers report."""
 
 from __future__ import annotations
 
@@ -6,67 +6,66 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum
 
-from analysis.core.formatting import count, listed
+from analysis.core.formatting import listed
 from analysis.history.operation import Operation
 
 
 class Kind(str, Enum):
-    """Kinds of anomalies. Each is certain: it holds whatever became of the operations whose result is unknown."""
+    """Anomaly types. Each holds whether or not indeterminate operations took effect."""
 
     LOST = "lost write"
-    """Acknowledged, and gone."""
+    """An acknowledged write is missing from a final read."""
 
-    VANISHED = "vanished write"
-    """Never acknowledged, but read by somebody, and gone later: what was read had not been committed."""
+    VANISHED = "dirty read"
+    """An unacknowledged write was read, but is missing from a final read."""
 
-    REVIVED = "failed write applied"
-    """Reported as failed, and there all the same."""
+    REVIVED = "aborted read"
+    """A read observed a failed write (Adya's G1a)."""
 
-    PHANTOM = "phantom"
-    """Read, though nobody ever wrote it, or before anybody had."""
+    PHANTOM = "unexpected value"
+    """A read returned a value that no client had written yet."""
 
     DUPLICATE = "duplicate"
-    """Written once, and there twice."""
+    """An element that was appended once appears more than once."""
 
     APPLIED_TWICE = "applied twice"
-    """Written again by a client that did not know the result of its first attempt, and both took effect."""
+    """An indeterminate write and its retry both took effect."""
 
     DIVERGENT = "divergent regions"
-    """Two regions hold different data, and no unknown operation explains it."""
+    """The final reads of two regions differ, and no indeterminate write explains it."""
 
     STALE_READ = "stale read"
-    """A read of current data that did not see what had been acknowledged before it began."""
+    """A read missed a write that was acknowledged or read before its invocation."""
 
     LOST_UPDATE = "lost update"
-    """Two operations were both told to have changed the same old value."""
+    """Two acknowledged updates are based on the same version."""
 
-    TORN = "total not conserved"
-    """A transaction was seen, or survived, in part."""
+    TORN = "wrong total"
+    """A transfer is partially visible (read skew) or partially durable."""
 
     NEGATIVE = "negative balance"
-    """A transfer went through that the balance did not allow."""
+    """A transfer overdrew an account."""
 
     UNREACHABLE = "unexplained balances"
-    """No choice among the unknown transfers leads to these balances."""
+    """No subset of the concurrent and indeterminate transfers yields the balances."""
 
-    BACKWARDS = "value went back"
-    """A value that only grows was read lower than before."""
+    BACKWARDS = "non-monotonic read"
+    """An increment-only counter decreased."""
 
     NOT_LINEARIZABLE = "not linearizable"
-    """No order of the operations, each at one moment between its call and its answer, explains all the answers."""
+    """No total order that respects real time is consistent with all results."""
 
-    NOT_DECIDED = "not decided"
-    """No anomaly: there was too little to see, or too much to search."""
+    NOT_DECIDED = "undecided"
+    """Not an anomaly: final reads are missing or ambiguous, or a search limit was reached (`:valid? :unknown`)."""
 
 
 @dataclass(frozen=True)
 class Anomaly:
-    """Something that a correct database never shows, or that could not be decided.
+    """A consistency violation, or an undecided check.
 
     Attributes:
-        operations: numbers of the operations that show it together, the smallest set that was found.
-        explanation: what was seen, in a sentence.
-        times: when the first of them was invoked, and when the last was completed (s, monotonic clock of the runner).
+        operations: the operation numbers of the smallest counterexample found.
+        times: their first invocation and last completion (s, monotonic).
     """
 
     kind: Kind
@@ -76,7 +75,7 @@ class Anomaly:
 
 
 def anomaly(kind: Kind, operations: Sequence[Operation], explanation: str) -> Anomaly:
-    """The anomaly that these operations show together."""
+    """Return an anomaly with `operations` as its counterexample."""
     span = (
         min((operation.invoked for operation in operations), default=0.0),
         max((operation.completed for operation in operations), default=0.0),
@@ -85,12 +84,7 @@ def anomaly(kind: Kind, operations: Sequence[Operation], explanation: str) -> An
 
 
 def numbers(operations: Sequence[Operation]) -> str:
-    """Operations by their numbers: "operation 7", "operations 7, 8, 9 and 12 more"."""
+    """Format operation numbers: "operation 7", "operations 7, 8, 9 and 12 more"."""
     if len(operations) == 1:
         return f"operation {operations[0].number}"
     return f"operations {listed(operation.number for operation in operations)}"
-
-
-def things(number: int, noun: str) -> str:
-    """The number with its noun, also for nouns that end in y: "1 entry", "2 entries"."""
-    return f"{number} {noun[:-1]}ies" if noun.endswith("y") and number != 1 else count(number, noun)

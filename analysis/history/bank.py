@@ -1,8 +1,7 @@
-"""Bank: transfers happen whole or not at all, and what was acknowledged has happened.
+"""Check the bank workload for atomic and durable transfers.
 
-Every read of all balances shows the same total and nothing below zero. It must further be what the acknowledged
-transfers made of the opening balances, together with some choice among those that were under way and those whose
-result is unknown; at the end this is searched far, meanwhile less far.
+As in Jepsen's bank test, every read must show the initial total and no negative balance. The balances must also result
+from the acknowledged transfers plus a subset of the concurrent and indeterminate ones.
 """
 
 from __future__ import annotations
@@ -21,29 +20,22 @@ from analysis.history.transfers import SEARCHED, Transfer, apply, reachable
 OPENING = (BANK_BALANCE,) * BANK_ACCOUNTS
 
 _MEANWHILE = 2_000
-"""Choices that are followed for a read in the middle of the history: there may be thousands of such reads."""
+"""The state limit for non-final reads. It is low because a history may have thousands of them."""
 
 _SUSPECTS = 500
-"""Acknowledged transfers that are tried as the lost one, the latest first."""
+"""The number of most recent transfers that are tried as the lost or aborted one."""
 
 
 def check_bank(
     key: str, operations: Sequence[Operation], finals: Sequence[Operation], opening: tuple[int, ...] = OPENING
 ) -> list[Anomaly]:
-    """Anomalies of one bank.
-
-    Args:
-        key: name of the bank.
-        operations: TRANSFER and READ_BANK of that bank.
-        finals: reads of it once everything was over.
-        opening: the balances before the first transfer.
-    """
+    """Return the anomalies in the TRANSFER and READ_BANK operations and the final reads of one bank."""
     return list(_Bank(key, operations, finals, opening).anomalies())
 
 
 @dataclass(frozen=True)
 class _Basis:
-    """What a read rests on: balances by transfers that were certainly done, and those that may have been."""
+    """The balances after all transfers that precede a read, and the transfers that it may also observe."""
 
     balances: tuple[int, ...]
     optional: tuple[Chain, ...]
@@ -55,144 +47,139 @@ class _Bank:
     ) -> None:
         self.key = key
         self.opening = opening
-        self.chains = chains(operation for operation in operations if operation.act is Act.TRANSFER)
+        self.chains = chains(operation for operation in operations if operation.op_type is Act.TRANSFER)
         self.finals = [read for read in finals if _answered(read) and not read.stale]
         self.reads = [read for read in operations if _answered(read)]
 
     def anomalies(self) -> Iterator[Anomaly]:
-        everything = [*self.reads, *self.finals]
-        torn = [read for read in everything if self._is_torn(read) and (read.answer or not read.stale)]
-        odd = {read.number for read in torn}
-        if torn:
+        all_reads = [*self.reads, *self.finals]
+        wrong_totals = [read for read in all_reads if self._is_torn(read) and (read.output or not read.stale)]
+        excluded = {read.number for read in wrong_totals}
+        if wrong_totals:
             yield anomaly(
                 Kind.TORN,
-                torn,
-                f"{self.key}: {numbers(torn)} read {len(torn[0].answer)} balances that come to "
-                f"{sum(torn[0].answer)} in all, not {len(self.opening)} that come to {sum(self.opening)}: "
-                "a transfer was seen or kept in part",
+                wrong_totals,
+                f"{self.key}: {numbers(wrong_totals)} read {len(wrong_totals[0].output)} balances "
+                f"totalling {sum(wrong_totals[0].output)}, expected {len(self.opening)} totalling {sum(self.opening)}",
             )
-        if negative := [read for read in everything if any(balance < 0 for balance in read.answer)]:
+        if negative := [read for read in all_reads if any(balance < 0 for balance in read.output)]:
             yield anomaly(
                 Kind.NEGATIVE,
                 negative,
-                f"{self.key}: {numbers(negative)} read a balance of {min(negative[0].answer)}, "
-                "which no transfer may leave behind",
+                f"{self.key}: {numbers(negative)} read a negative balance of {min(negative[0].output)}",
             )
         current = sorted(
-            (read for read in everything if not read.stale and read.number not in odd), key=attrgetter("invoked")
+            (read for read in all_reads if not read.stale and read.number not in excluded), key=attrgetter("invoked")
         )
         yield from self._unexplained(current)
         if self.finals:
             yield from self._differing()
         elif any(chain.result is Result.OK for chain in self.chains):
-            yield anomaly(
-                Kind.NOT_DECIDED, [], f"{self.key}: no final read, so nobody knows whether its transfers are there"
-            )
+            yield anomaly(Kind.NOT_DECIDED, [], f"{self.key}: no final read confirms the acknowledged transfers")
 
     def _is_torn(self, read: Operation) -> bool:
-        return len(read.answer) != len(self.opening) or sum(read.answer) != sum(self.opening)
+        return len(read.output) != len(self.opening) or sum(read.output) != sum(self.opening)
 
     def _unexplained(self, reads: Sequence[Operation]) -> Iterator[Anomaly]:
-        last = {read.number for read in self.finals}
-        told: set[Kind] = set()
-        for read, basis in self._bases(reads):
-            final = read.number in last
+        final_numbers = {read.number for read in self.finals}
+        reported: set[Kind] = set()
+        for read, expected in self._bases(reads):
+            final = read.number in final_numbers
             limit = SEARCHED if final else _MEANWHILE
-            explained = reachable(basis.balances, read.answer, _once(basis.optional), limit)
-            if explained is None and final and Kind.NOT_DECIDED not in told:
-                told.add(Kind.NOT_DECIDED)
+            explained = reachable(expected.balances, read.output, _once(expected.optional), limit)
+            if explained is None and final and Kind.NOT_DECIDED not in reported:
+                reported.add(Kind.NOT_DECIDED)
                 yield anomaly(
                     Kind.NOT_DECIDED,
                     [read],
-                    f"{self.key}: {len(basis.optional)} transfers of unknown result are too many to say whether some "
-                    f"of them explain the balances read in {read.region}",
+                    f"{self.key}: search limit reached for the final read in {read.region} "
+                    f"({len(expected.optional)} indeterminate transfers)",
                 )
             if explained is False:
-                found = self._explain(read, basis, final)
-                if found.kind not in told:  # one of a kind: later reads show the same again
-                    told.add(found.kind)
-                    yield found
+                violation = self._explain(read, expected, final)
+                if violation.kind not in reported:  # later reads would repeat it
+                    reported.add(violation.kind)
+                    yield violation
 
     def _bases(self, reads: Sequence[Operation]) -> Iterator[tuple[Operation, _Basis]]:
-        """Each read, in the order of invocation, with what it rests on."""
-        waiting = sorted((chain for chain in self.chains if chain.result is not Result.FAILED), key=_INVOKED)
+        """Yield each read with its expected state. `reads` must be sorted by invocation."""
+        pending = sorted((chain for chain in self.chains if chain.result is not Result.FAILED), key=_INVOKED)
         active: list[Chain] = []
-        balances, following = self.opening, 0
+        balances, index = self.opening, 0
         for read in reads:
-            while following < len(waiting) and waiting[following].invoked <= read.completed:
-                active.append(waiting[following])
-                following += 1
-            done = [chain for chain in active if chain.completed < read.invoked]
-            if done:
-                balances = apply(balances, _once(done))
+            while index < len(pending) and pending[index].invoked <= read.completed:
+                active.append(pending[index])
+                index += 1
+            committed = [chain for chain in active if chain.completed < read.invoked]
+            if committed:
+                balances = apply(balances, _once(committed))
                 active = [chain for chain in active if chain.completed >= read.invoked]
             yield read, _Basis(balances, tuple(chain for chain in active if chain.invoked <= read.completed))
 
-    def _explain(self, read: Operation, basis: _Basis, final: bool) -> Anomaly:
-        """Why a read cannot be: the first of the usual reasons that would explain it."""
+    def _explain(self, read: Operation, expected: _Basis, final: bool) -> Anomaly:
+        """Classify an invalid read by the first hypothesis that yields its balances."""
         before = [chain for chain in self.chains if chain.invoked <= read.completed]
-        optional = _once(basis.optional)
-        where = f"{self.key}: the balances read in {read.region} (operation {read.number})"
+        optional = _once(expected.optional)
+        prefix = f"{self.key}: the balances read in {read.region} (operation {read.number})"
         repeated = [chain for chain in before if len(chain.effective) > 1]
-        again = [_transfer(chain) for chain in repeated for _ in chain.effective[1:]]
-        if again and reachable(basis.balances, read.answer, optional + again, _MEANWHILE):
+        duplicates = [_transfer(chain) for chain in repeated for _ in chain.effective[1:]]
+        if duplicates and reachable(expected.balances, read.output, optional + duplicates, _MEANWHILE):
             attempts = [attempt for chain in repeated for attempt in chain.effective]
             return anomaly(
                 Kind.APPLIED_TWICE,
                 [*attempts, read],
-                f"{where} hold a transfer more than once: a client repeated one without knowing the result of its "
-                f"first attempt ({numbers(attempts)})",
+                f"{prefix} include both an indeterminate transfer and its retry ({numbers(attempts)})",
             )
         failed = [chain for chain in before if chain.result is Result.FAILED]
         for chain in reversed(failed[-_SUSPECTS:]):
-            if reachable(basis.balances, read.answer, [*optional, _transfer(chain)], _MEANWHILE):
+            if reachable(expected.balances, read.output, [*optional, _transfer(chain)], _MEANWHILE):
                 return anomaly(
                     Kind.REVIVED,
                     [*chain.attempts, read],
-                    f"{where} hold a transfer that was reported as failed ({numbers(chain.attempts)})",
+                    f"{prefix} include a failed transfer ({numbers(chain.attempts)})",
                 )
-        certain = [chain for chain in before if chain.completed < read.invoked]
-        for chain in sorted(certain, key=_COMPLETED, reverse=True)[:_SUSPECTS]:
+        acknowledged = [chain for chain in before if chain.completed < read.invoked]
+        for chain in sorted(acknowledged, key=_COMPLETED, reverse=True)[:_SUSPECTS]:
             source, target, amount = _transfer(chain)
-            without = apply(basis.balances, [(target, source, amount)])
-            if reachable(without, read.answer, optional, _MEANWHILE):
-                kind, words = (Kind.LOST, "no longer hold") if final else (Kind.STALE_READ, "do not hold")
+            reverted = apply(expected.balances, [(target, source, amount)])
+            if reachable(reverted, read.output, optional, _MEANWHILE):
                 return anomaly(
-                    kind,
+                    Kind.LOST if final else Kind.STALE_READ,
                     [*chain.attempts, read],
-                    f"{where} {words} a transfer acknowledged before, such as {numbers(chain.attempts)}",
+                    f"{prefix} omit an acknowledged transfer, such as {numbers(chain.attempts)}",
                 )
         return anomaly(
             Kind.UNREACHABLE,
             [read],
-            f"{where} do not follow from the {len(certain)} acknowledged transfers with any choice of the "
-            f"{len(basis.optional)} that were under way or of unknown result",
+            f"{prefix} do not result from the {len(acknowledged)} acknowledged transfers plus any subset of the "
+            f"{len(expected.optional)} concurrent or indeterminate ones",
         )
 
     def _differing(self) -> Iterator[Anomaly]:
-        """Final reads that differ: by more than may have come between them, or by something that went away again."""
+        """Report final reads whose difference no late commit of an indeterminate transfer explains."""
         unknown = _once([chain for chain in self.chains if chain.result is Result.UNKNOWN])
-        either = [*unknown, *map(_back, unknown)]
+        both_directions = [*unknown, *map(_back, unknown)]
         differing = {
-            (one.answer, other.answer, one.completed < other.invoked): (one, other)
-            for one, other in permutations(self.finals, 2)
-            if one.answer != other.answer
+            (first.output, second.output, first.completed < second.invoked): (first, second)
+            for first, second in permutations(self.finals, 2)
+            if first.output != second.output
         }
-        for (before, after, in_turn), (one, other) in differing.items():
-            if len(before) != len(after) or reachable(before, after, unknown if in_turn else either) is False:
+        for (before, after, sequential), (first, second) in differing.items():
+            if (
+                len(before) != len(after)
+                or reachable(before, after, unknown if sequential else both_directions) is False
+            ):
                 yield anomaly(
                     Kind.DIVERGENT,
-                    [one, other],
-                    f"{self.key}: the final reads do not show the same balances "
-                    f"({one.region} {before}, {other.region} {after})",
+                    [first, second],
+                    f"{self.key}: the final balances differ ({first.region} {before}, {second.region} {after})",
                 )
                 return
         if differing and not agree_at_last(self.finals):
             yield anomaly(
                 Kind.NOT_DECIDED,
                 self.finals,
-                f"{self.key}: the regions' final balances differ by transfers of unknown result, which may have been "
-                "committed between these reads",
+                f"{self.key}: the final reads differ by indeterminate transfers, which may have committed between them",
             )
 
 
@@ -200,7 +187,7 @@ _INVOKED, _COMPLETED = attrgetter("invoked"), attrgetter("completed")
 
 
 def _answered(operation: Operation) -> bool:
-    return operation.act is Act.READ_BANK and operation.result is Result.OK
+    return operation.op_type is Act.READ_BANK and operation.result is Result.OK
 
 
 def _transfer(chain: Chain) -> Transfer:
@@ -208,8 +195,8 @@ def _transfer(chain: Chain) -> Transfer:
     return source, target, amount
 
 
-def _once(some: Sequence[Chain]) -> list[Transfer]:
-    return [_transfer(chain) for chain in some]
+def _once(retry_chains: Sequence[Chain]) -> list[Transfer]:
+    return [_transfer(chain) for chain in retry_chains]
 
 
 def _back(transfer: Transfer) -> Transfer:

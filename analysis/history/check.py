@@ -1,8 +1,7 @@
-"""Does a history show what a correct database never does?
+"""Check a history for consistency anomalies, key by key.
 
-It is judged key by key: each ledger, bank, register and counter by its own rules. All of them are sound: whatever
-became of the operations whose result is unknown, what is reported has no innocent explanation. Reads that asked for old
-data are not judged as current.
+The checkers are sound: an anomaly holds whether or not indeterminate operations took effect. Deliberately stale reads
+are exempt from recency checks.
 """
 
 from __future__ import annotations
@@ -35,30 +34,28 @@ _CHECKERS: dict[Act, Checker] = {
 
 
 def check(operations: Sequence[Operation], finals: Sequence[Operation]) -> tuple[Anomaly, ...]:
-    """All anomalies of a history, in the order of their beginning; Kind.NOT_DECIDED stands for what could not be told.
+    """Return all anomalies and undecided checks, sorted by time.
 
     Args:
-        operations: of all clients, in any order. All that ever changed a key must be among them.
-        finals: reads of everything once all clients were done and the database was whole, from each region.
+        operations: the history of all clients, in any order. It must include every write to its keys.
+        finals: the reads of every key from every region after recovery, with the workload stopped.
 
     Raises:
-        ValueError: two operations bear the same number.
-
-    A million operations, most of them of ledgers, take some seconds.
+        ValueError: two operations have the same number.
     """
     if len({operation.number for part in (operations, finals) for operation in part}) < len(operations) + len(finals):
-        raise ValueError("operations of a history and its final reads must all bear different numbers")
-    during, at_last = _by_key(operations), _by_key(finals)
-    found = [
-        each
-        for checker, key in dict.fromkeys([*during, *at_last])
-        for each in checker(key, during.get((checker, key), ()), at_last.get((checker, key), ()))
+        raise ValueError("operations of a history and its final reads must have different numbers")
+    operations_by_key, finals_by_key = _by_key(operations), _by_key(finals)
+    anomalies = [
+        anomaly
+        for checker, key in dict.fromkeys([*operations_by_key, *finals_by_key])
+        for anomaly in checker(key, operations_by_key.get((checker, key), ()), finals_by_key.get((checker, key), ()))
     ]
-    return tuple(sorted(found, key=attrgetter("times")))
+    return tuple(sorted(anomalies, key=attrgetter("times")))
 
 
 def _by_key(operations: Sequence[Operation]) -> dict[tuple[Checker, str], list[Operation]]:
-    parts: defaultdict[tuple[Checker, str], list[Operation]] = defaultdict(list)
+    groups: defaultdict[tuple[Checker, str], list[Operation]] = defaultdict(list)
     for operation in operations:
-        parts[_CHECKERS[operation.act], operation.key].append(operation)
-    return parts
+        groups[_CHECKERS[operation.op_type], operation.key].append(operation)
+    return groups

@@ -1,4 +1,4 @@
-"""Final reads: what is to be made of regions that did not all answer alike."""
+"""Compare the final reads of the regions."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from analysis.history.operation import Operation
 
 
 def agree_at_last(finals: Iterable[Operation]) -> bool:
-    """Whether every region gave the same answer when it was read for the last time.
+    """Return whether the last read of every region returned the same value.
 
-    What differed before then came between two reads, if it can have come so late.
+    Earlier reads may differ because an indeterminate write can commit between them.
     """
-    last = {read.region: read.answer for read in sorted(finals, key=attrgetter("invoked"))}
+    last = {read.region: read.output for read in sorted(finals, key=attrgetter("invoked"))}
     return len(set(last.values())) == 1

@@ -1,8 +1,7 @@
-"""Ledger: whatever was acknowledged is there, once, and nothing else is.
+"""Check the append-only ledger workload for lost, duplicated and unexpected elements.
 
-Every read of current data is held to that, those at the end in each region included: it must show every entry that had
-been acknowledged, or read by somebody, before it began; it may show what was under way; it must not show what failed,
-or what nobody had written yet. An entry whose result is unknown may be there or not, but not first there and then not.
+The ledger corresponds to Jepsen's set workload. A read must contain every element that was acknowledged or read before
+its invocation. It may contain concurrent and indeterminate appends, but no failed or future ones.
 """
 
 from __future__ import annotations
@@ -11,36 +10,31 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from operator import attrgetter
 
-from analysis.history.anomaly import Anomaly, Kind, anomaly, numbers, things
+from analysis.core.formatting import count
+from analysis.history.anomaly import Anomaly, Kind, anomaly, numbers
 from analysis.history.final_reads import agree_at_last
 from analysis.history.operation import Act, Operation, Result
 
 
 def check_ledger(key: str, operations: Sequence[Operation], finals: Sequence[Operation]) -> list[Anomaly]:
-    """Anomalies of one ledger.
-
-    Args:
-        key: name of the ledger.
-        operations: APPEND and READ_LEDGER of that ledger.
-        finals: reads of it once everything was over.
-    """
+    """Return the anomalies in the APPEND and READ_LEDGER operations and the final reads of one ledger."""
     return list(_Ledger(key, operations, finals).anomalies())
 
 
 class _Ledger:
-    """One ledger's attempts by entry, and what each read must and may show."""
-
     def __init__(self, key: str, operations: Sequence[Operation], finals: Sequence[Operation]) -> None:
         self.key = key
-        self.appends = [operation for operation in operations if operation.act is Act.APPEND]
+        self.appends = [operation for operation in operations if operation.op_type is Act.APPEND]
         self.finals = [read for read in finals if _is_read(read) and not read.stale]
-        during = [operation for operation in operations if _is_read(operation)]
-        self.stale = [read for read in during if read.stale]
-        self.reads = sorted([*(read for read in during if not read.stale), *self.finals], key=attrgetter("invoked"))
+        interim_reads = [operation for operation in operations if _is_read(operation)]
+        self.stale = [read for read in interim_reads if read.stale]
+        self.reads = sorted(
+            [*(read for read in interim_reads if not read.stale), *self.finals], key=attrgetter("invoked")
+        )
         self.acknowledged = {operation.value[0] for operation in self.appends if operation.result is Result.OK}
         self.attempted = {operation.value[0] for operation in self.appends if operation.result is not Result.FAILED}
         self.failed = {operation.value[0] for operation in self.appends} - self.attempted
-        self.at_last = set(self.finals[-1].answer) if self.finals else set()
+        self.at_last = set(self.finals[-1].output) if self.finals else set()
 
     def anomalies(self) -> Iterator[Anomaly]:
         if not self.finals:
@@ -48,156 +42,151 @@ class _Ledger:
                 yield anomaly(
                     Kind.NOT_DECIDED,
                     [],
-                    f"{self.key}: no final read, so nobody knows whether its {len(self.acknowledged)} acknowledged "
-                    "entries are there",
+                    f"{self.key}: no final read confirms the {len(self.acknowledged)} acknowledged elements",
                 )
-        elif any(read.answer != self.finals[0].answer for read in self.finals):
-            yield from self._differing({frozenset(read.answer) for read in self.finals})
+        elif any(read.output != self.finals[0].output for read in self.finals):
+            yield from self._differing({frozenset(read.output) for read in self.finals})
         yield from self._missing()
         yield from self._unexpected()
         yield from self._repeated()
 
     def _missing(self) -> Iterator[Anomaly]:
-        """Entries that a read must show and does not. The set of what must be there grows as time goes on."""
+        """Report required elements that a read omits."""
         acknowledgements = sorted(
             (operation for operation in self.appends if operation.result is Result.OK), key=attrgetter("completed")
         )
-        seen = sorted(self.reads, key=attrgetter("completed"))
-        must: set[int] = set()
-        next_append = next_seen = 0
-        known: set[int] = set()  # missing entries are told of once, at the first read that lacks them
+        completed_reads = sorted(self.reads, key=attrgetter("completed"))
+        required: set[int] = set()
+        next_append = next_read = 0
+        reported: set[int] = set()  # an element is reported only at the first read that omits it
         final_numbers = {read.number for read in self.finals}
         for read in self.reads:
             while next_append < len(acknowledgements) and acknowledgements[next_append].completed < read.invoked:
-                must.update(acknowledgements[next_append].value)
+                required.update(acknowledgements[next_append].value)
                 next_append += 1
-            while next_seen < len(seen) and seen[next_seen].completed < read.invoked:
-                must.update(self.attempted.intersection(seen[next_seen].answer))
-                next_seen += 1
-            lacking = must.difference(read.answer)
+            while next_read < len(completed_reads) and completed_reads[next_read].completed < read.invoked:
+                required.update(self.attempted.intersection(completed_reads[next_read].output))
+                next_read += 1
+            missing = required.difference(read.output)
             if read.number not in final_numbers:
-                # Entries that are gone for good are told of at the final read.
-                lacking = {entry for entry in lacking if not self.finals or entry in self.at_last}
-            lacking -= known
-            known |= lacking
-            yield from self._lacking(read, lacking, last=read.number in final_numbers)
+                # Permanently lost elements are reported at the final read.
+                missing = {element for element in missing if not self.finals or element in self.at_last}
+            missing -= reported
+            reported |= missing
+            yield from self._lacking(read, missing, last=read.number in final_numbers)
 
-    def _lacking(self, read: Operation, lacking: set[int], last: bool) -> Iterator[Anomaly]:
-        lost = lacking & self.acknowledged if last else set()
-        vanished = lacking - self.acknowledged if last else set()
-        for kind, entries, words in (
-            (Kind.LOST, lost, "acknowledged"),
-            (Kind.VANISHED, vanished, "read by a client before"),
-            (Kind.STALE_READ, lacking - lost - vanished, "acknowledged or read before it began"),
+    def _lacking(self, read: Operation, missing: set[int], last: bool) -> Iterator[Anomaly]:
+        lost = missing & self.acknowledged if last else set()
+        dirty = missing - self.acknowledged if last else set()
+        for kind, elements, noun in (
+            (Kind.LOST, lost, "acknowledged element"),
+            (Kind.VANISHED, dirty, "previously read element"),
+            (Kind.STALE_READ, missing - lost - dirty, "previously acknowledged or read element"),
         ):
-            if entries:
-                which = "final read" if last else f"read {read.number}"
-                made = self._appends_of(entries)
+            if elements:
+                label = "final read" if last else f"read {read.number}"
+                appends = self._appends_of(elements)
                 yield anomaly(
                     kind,
-                    [*made, read],
-                    f"{self.key}: {things(len(entries), 'entry')} {words} "
-                    f"{'is' if len(entries) == 1 else 'are'} missing from the {which} in {read.region} "
-                    f"({numbers(made)})",
+                    [*appends, read],
+                    f"{self.key}: {label} in {read.region} omits {count(len(elements), noun)} ({numbers(appends)})",
                 )
 
     def _unexpected(self) -> Iterator[Anomaly]:
-        """Entries that a read must not show: those that failed, and those that nobody had tried to write yet."""
-        starting = sorted(
+        """Report elements whose append failed or had not been invoked."""
+        by_invocation = sorted(
             (operation for operation in self.appends if operation.result is not Result.FAILED),
             key=attrgetter("invoked"),
         )
         started: set[int] = set()
         next_start = 0
-        known: set[int] = set()
+        reported: set[int] = set()
         for read in sorted([*self.reads, *self.stale], key=attrgetter("completed")):
-            while next_start < len(starting) and starting[next_start].invoked <= read.completed:
-                started.update(starting[next_start].value)
+            while next_start < len(by_invocation) and by_invocation[next_start].invoked <= read.completed:
+                started.update(by_invocation[next_start].value)
                 next_start += 1
-            extra = set(read.answer) - started - known
-            known |= extra
-            if revived := extra & self.failed:
-                made = self._appends_of(revived)
+            extra = set(read.output) - started - reported
+            reported |= extra
+            if aborted := extra & self.failed:
+                appends = self._appends_of(aborted)
                 yield anomaly(
                     Kind.REVIVED,
-                    [*made, read],
-                    f"{self.key}: {things(len(revived), 'entry')} reported as failed "
-                    f"{'is' if len(revived) == 1 else 'are'} there ({numbers(made)}, read in {read.region}); "
-                    "either the error was taken for a certain one, or the database took back what it had said",
+                    [*appends, read],
+                    f"{self.key}: a read in {read.region} returned {count(len(aborted), 'element')} whose append "
+                    f"failed ({numbers(appends)}); the error was indefinite, or the database applied an aborted write",
                 )
             if early := extra & self.attempted:
-                made = self._appends_of(early)
+                appends = self._appends_of(early)
                 yield anomaly(
-                    Kind.PHANTOM, [read, *made], f"{self.key}: {numbers(made)} was read before it was invoked"
+                    Kind.PHANTOM, [read, *appends], f"{self.key}: {numbers(appends)} was read before it was invoked"
                 )
-            if phantoms := extra - self.failed - self.attempted:
+            if unwritten := extra - self.failed - self.attempted:
                 yield anomaly(
                     Kind.PHANTOM,
                     [read],
-                    f"{self.key}: {things(len(phantoms), 'entry')} that nobody wrote "
-                    f"{'is' if len(phantoms) == 1 else 'are'} there ({', '.join(map(str, sorted(phantoms)[:3]))}, "
-                    f"read in {read.region})",
+                    f"{self.key}: a read in {read.region} returned {count(len(unwritten), 'element')} that no client "
+                    f"appended ({', '.join(map(str, sorted(unwritten)[:3]))})",
                 )
 
     def _repeated(self) -> Iterator[Anomaly]:
-        """Entries that are there more than once, in the first read that shows them."""
-        known: set[int] = set()
+        """Report each duplicated element at the first read that returns it."""
+        reported: set[int] = set()
         for read in [*self.reads, *self.stale]:
-            if len(set(read.answer)) == len(read.answer):
+            if len(set(read.output)) == len(read.output):
                 continue
-            twice = {entry for entry, times in Counter(read.answer).items() if times > 1} - known
-            known |= twice
+            duplicated = {element for element, times in Counter(read.output).items() if times > 1} - reported
+            reported |= duplicated
             attempts: defaultdict[int, list[Operation]] = defaultdict(list)
-            for operation in self._appends_of(twice):
+            for operation in self._appends_of(duplicated):
                 if operation.result is not Result.FAILED:
                     attempts[operation.value[0]].append(operation)
-            retried = [operation for made in attempts.values() if len(made) > 1 for operation in made]
+            retried = [operation for appends in attempts.values() if len(appends) > 1 for operation in appends]
             if retried:
                 yield anomaly(
                     Kind.APPLIED_TWICE,
                     [*retried, read],
-                    f"{self.key}: {numbers(retried)} are attempts at the same entry, and more than one took effect: "
-                    "a client repeated a write without knowing the result of the first attempt",
+                    f"{self.key}: an indeterminate append and its retry both took effect ({numbers(retried)})",
                 )
-            if once := [operation for made in attempts.values() if len(made) == 1 for operation in made]:
+            if unretried := [operation for appends in attempts.values() if len(appends) == 1 for operation in appends]:
                 yield anomaly(
-                    Kind.DUPLICATE, [*once, read], f"{self.key}: {numbers(once)} was written once and is there twice"
+                    Kind.DUPLICATE,
+                    [*unretried, read],
+                    f"{self.key}: {numbers(unretried)} was written once but appears twice",
                 )
 
     def _differing(self, contents: set[frozenset[int]]) -> Iterator[Anomaly]:
-        """Regions that do not end with the same entries. What went away or came from nowhere is told of elsewhere."""
+        """Report final reads that differ between regions."""
         if len(contents) == 1 or agree_at_last(self.finals):
             return
-        disputed = frozenset.union(*contents) - frozenset.intersection(*contents)
-        if disputed <= self.attempted - self.acknowledged and not self._has_vanished(disputed):
+        difference = frozenset.union(*contents) - frozenset.intersection(*contents)
+        if difference <= self.attempted - self.acknowledged and not self._has_vanished(difference):
             yield anomaly(
                 Kind.NOT_DECIDED,
-                [*self._appends_of(disputed), *self.finals],
-                f"{self.key}: the regions' final reads differ by {things(len(disputed), 'entry')} whose result is "
-                "unknown; it may have been committed between these reads",
+                [*self._appends_of(difference), *self.finals],
+                f"{self.key}: the final reads differ by {count(len(difference), 'indeterminate append')}, "
+                "which may have committed between them",
             )
         else:
-            have = ", ".join(f"{read.region} {len(set(read.answer))}" for read in self.finals)
+            sizes = ", ".join(f"{read.region} {len(set(read.output))}" for read in self.finals)
             yield anomaly(
                 Kind.DIVERGENT,
                 self.finals,
-                f"{self.key}: the regions do not hold the same entries at the end ({have}; they differ by "
-                f"{len(disputed)})",
+                f"{self.key}: the final reads differ by {count(len(difference), 'element')} (sizes: {sizes})",
             )
 
-    def _has_vanished(self, disputed: Iterable[int]) -> bool:
-        """Whether one of them was there at one final read, and not there at a later one."""
+    def _has_vanished(self, difference: Iterable[int]) -> bool:
+        """Return whether an element is in one final read but not in a later one."""
         return any(
-            earlier.completed < later.invoked and entry in set(earlier.answer) - set(later.answer)
-            for entry in disputed
+            earlier.completed < later.invoked and element in set(earlier.output) - set(later.output)
+            for element in difference
             for earlier in self.finals
             for later in self.finals
         )
 
-    def _appends_of(self, entries: Iterable[int]) -> list[Operation]:
-        wanted = set(entries)
+    def _appends_of(self, elements: Iterable[int]) -> list[Operation]:
+        wanted = set(elements)
         return [operation for operation in self.appends if operation.value[0] in wanted] if wanted else []
 
 
 def _is_read(operation: Operation) -> bool:
-    return operation.act is Act.READ_LEDGER and operation.result is Result.OK
+    return operation.op_type is Act.READ_LEDGER and operation.result is Result.OK

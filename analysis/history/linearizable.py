@@ -1,9 +1,8 @@
-"""Is there one order of a register's operations that explains all the answers?
+"""Search for a linearization of a register's history.
 
-The search is Wing and Gong's, in the just-in-time form with memoization that Lowe gave it: the history is followed
-event by event with the set of all situations that it may have led to, each the register's value and the operations
-under way that have already taken effect. An answer that no situation allows cannot be explained. An operation of
-unknown result stays under way for good, and may take effect or not, until nobody is left who could tell the difference.
+This is Wing and Gong's algorithm in the just-in-time form of Lowe, "Testing for linearizability" (2017). It tracks all
+possible configurations event by event. An indeterminate write stays pending until no remaining operation can observe
+it.
 """
 
 from __future__ import annotations
@@ -15,107 +14,107 @@ from typing import TypeAlias
 from analysis.history.operation import Act, Operation, Result
 
 Value: TypeAlias = int | None
-"""What a register holds; None before anything was written to it."""
+"""A register's value; None before the first write."""
 
 Situation: TypeAlias = tuple[Value, frozenset[int]]
-"""A value, and the numbers of the operations under way that have taken effect."""
+"""A value and the numbers of the pending operations that are already linearized."""
 
 SITUATIONS = 20_000
-"""So many are followed side by side: some 20 MB."""
+"""The limit on simultaneous configurations (about 20 MB)."""
 
 STEPS = 2_000_000
-"""So many are looked at in all, for one history: a few seconds."""
+"""The limit on configurations visited per history (a few seconds)."""
 
 
 class TooMuchError(Exception):
-    """The search goes beyond its bounds."""
+    """The search exceeded its memory or step limit."""
 
 
-def first_unexplained(operations: Sequence[Operation], openings: Iterable[Value] = (None,)) -> Operation | None:
-    """The first operation, by the time of its answer, whose answer no order explains; None when all are explained.
+def first_unexplained(operations: Sequence[Operation], initial_values: Iterable[Value] = (None,)) -> Operation | None:
+    """Return the first operation, by completion, that cannot be linearized, or None.
 
     Args:
-        operations: acknowledged reads of current data, and writes that were acknowledged or are of unknown result.
-        openings: what the register may hold at first.
+        operations: successful non-stale reads, and acknowledged or indeterminate writes.
+        initial_values: the possible initial values of the register.
 
     Raises:
-        TooMuchError: the search went beyond its bounds.
+        SearchLimitError: the history has too many concurrent operations.
     """
     by_number = {operation.number: operation for operation in operations}
-    situations: set[Situation] = {(value, frozenset()) for value in openings}
-    under_way: dict[int, Operation] = {}
+    configurations: set[Situation] = {(value, frozenset()) for value in initial_values}
+    pending: dict[int, Operation] = {}
     observers = Counter(value for operation in operations for value in observed(operation))
     steps = 0
-    for _, is_answer, number in _events(operations):
+    for _, is_completion, number in _events(operations):
         operation = by_number[number]
-        if not is_answer:
+        if not is_completion:
             if operation.result is Result.OK or observers[operation.value[-1]]:
-                under_way[number] = operation
+                pending[number] = operation
             continue
-        situations, tried = _answered(situations, number, under_way)
-        steps += tried
-        if not situations:
+        configurations, visited = _answered(configurations, number, pending)
+        steps += visited
+        if not configurations:
             return operation
         if steps > STEPS:
             raise TooMuchError
-        del under_way[number]
+        del pending[number]
         observers.subtract(observed(operation))
-        unseen = [
-            n for n, write in under_way.items() if write.result is not Result.OK and not observers[write.value[-1]]
+        unobservable = [
+            n for n, write in pending.items() if write.result is not Result.OK and not observers[write.value[-1]]
         ]
-        for other in unseen:
-            observers.subtract(observed(under_way.pop(other)))
-        if unseen:
-            situations = {(value, taken.difference(unseen)) for value, taken in situations}
+        for other in unobservable:
+            observers.subtract(observed(pending.pop(other)))
+        if unobservable:
+            configurations = {(value, linearized.difference(unobservable)) for value, linearized in configurations}
     return None
 
 
 def observed(operation: Operation) -> tuple[Value, ...]:
-    """The value that the register must hold for this operation to take effect as it did; () for any."""
-    if operation.act is Act.READ:
-        return (operation.answer[0] if operation.answer else None,)
-    return (operation.value[0],) if operation.act is Act.COMPARE_AND_SET else ()
+    """Return `(value,)` if the operation requires the register to hold that value, otherwise `()`."""
+    if operation.op_type is Act.READ:
+        return (operation.output[0] if operation.output else None,)
+    return (operation.value[0],) if operation.op_type is Act.COMPARE_AND_SET else ()
 
 
 def _events(operations: Sequence[Operation]) -> list[tuple[float, bool, int]]:
-    """Calls and answers by time. A call comes before an answer of the same time: the two may be concurrent."""
-    calls = [(operation.invoked, False, operation.number) for operation in operations]
-    answers = [
+    """Return sorted (time, is_completion, number). Invocations win ties, so tied operations are concurrent."""
+    invocations = [(operation.invoked, False, operation.number) for operation in operations]
+    completions = [
         (operation.completed, True, operation.number) for operation in operations if operation.result is Result.OK
     ]
-    return sorted(calls + answers)
+    return sorted(invocations + completions)
 
 
 def _answered(
-    situations: set[Situation], number: int, under_way: Mapping[int, Operation]
+    configurations: set[Situation], number: int, pending: Mapping[int, Operation]
 ) -> tuple[set[Situation], int]:
-    """The situations in which that operation has taken effect, as it must by its answer; and how many were tried."""
+    """Return the configurations in which operation `number` is linearized, and the count of those visited."""
     reads = [
-        (other, operation.answer[0] if operation.answer else None)
-        for other, operation in under_way.items()
-        if operation.act is Act.READ
+        (other, operation.output[0] if operation.output else None)
+        for other, operation in pending.items()
+        if operation.op_type is Act.READ
     ]
-    writes = [(other, operation) for other, operation in under_way.items() if operation.act is not Act.READ]
+    writes = [(other, operation) for other, operation in pending.items() if operation.op_type is not Act.READ]
 
-    def settled(value: Value, taken: frozenset[int]) -> Situation:
-        """With all reads that the value answers: to let them be answered at once spoils nothing."""
-        now = [other for other, answer in reads if answer == value and other not in taken]
-        return (value, taken.union(now)) if now else (value, taken)
+    def apply_reads(value: Value, linearized: frozenset[int]) -> Situation:
+        """Linearize all matching reads eagerly, which is safe because reads do not change the value."""
+        matching = [other for other, output in reads if output == value and other not in linearized]
+        return (value, linearized.union(matching)) if matching else (value, linearized)
 
-    reached = {settled(*situation) for situation in situations}
-    waiting = list(reached)
-    after: set[Situation] = set()
-    while waiting:
-        value, taken = waiting.pop()
-        if number in taken:
-            after.add((value, taken - {number}))
+    reached = {apply_reads(*configuration) for configuration in configurations}
+    stack = list(reached)
+    successors: set[Situation] = set()
+    while stack:
+        value, linearized = stack.pop()
+        if number in linearized:
+            successors.add((value, linearized - {number}))
             continue
         for other, write in writes:
-            if other not in taken and (write.act is Act.WRITE or write.value[0] == value):
-                situation = settled(write.value[-1], taken | {other})
-                if situation not in reached:
-                    reached.add(situation)
-                    waiting.append(situation)
+            if other not in linearized and (write.op_type is Act.WRITE or write.value[0] == value):
+                configuration = apply_reads(write.value[-1], linearized | {other})
+                if configuration not in reached:
+                    reached.add(configuration)
+                    stack.append(configuration)
         if len(reached) > SITUATIONS:
             raise TooMuchError
-    return after, len(reached)
+    return successors, len(reached)

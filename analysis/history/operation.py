@@ -1,8 +1,4 @@
-"""One operation of one client: what was asked, what came of it, and when.
-
-The vocabulary is Jepsen's, in words: an operation is `OK` (acknowledged), `FAILED` (certainly without effect) or
-`UNKNOWN` (it may have taken effect, then or later). Only what is certain counts as failed.
-"""
+"""The record of one SQL client operation, from invocation to completion."""
 
 from __future__ import annotations
 
@@ -11,7 +7,10 @@ from enum import Enum
 
 
 class Result(str, Enum):
-    """What is known of an operation once its client has let go of it."""
+    """Jepsen's completion types: `:ok`, `:fail` (definitely no effect) and `:info` (indeterminate).
+
+    An indeterminate operation may take effect at any time after its invocation, or never.
+    """
 
     OK = "ok"
     FAILED = "failed"
@@ -19,79 +18,77 @@ class Result(str, Enum):
 
 
 class Act(str, Enum):
-    """What an operation does. The value of each is described in `Operation`."""
+    """The function that an operation invokes (Jepsen's `:f`)."""
 
     APPEND = "append"
-    """Ledger: insert an entry that nobody else inserts."""
+    """Ledger: insert a unique element."""
 
     READ_LEDGER = "read-ledger"
-    """Ledger: all entries."""
+    """Ledger: read all elements."""
 
     TRANSFER = "transfer"
     """Bank: move an amount between two accounts, in one transaction."""
 
     READ_BANK = "read-bank"
-    """Bank: all balances, in one transaction."""
+    """Bank: read all balances in one transaction."""
 
     READ = "read"
-    """Register: its value."""
+    """Register: read the value."""
 
     WRITE = "write"
-    """Register: set it."""
+    """Register: set the value."""
 
     COMPARE_AND_SET = "compare-and-set"
-    """Register: set it if it has a certain value."""
+    """Register: set the value if it equals the expected one."""
 
     INCREMENT = "increment"
-    """Counter: add one, and learn the new value."""
+    """Counter: add one and return the new value."""
 
     READ_COUNTER = "read-counter"
-    """Counter: its value, which never goes down."""
+    """Counter: read the value."""
 
 
 READS = frozenset({Act.READ_LEDGER, Act.READ_BANK, Act.READ, Act.READ_COUNTER})
 
 BANK_ACCOUNTS = 8
 BANK_BALANCE = 100
-"""Each account begins with so much; none may come to have less than nothing, and the sum never changes."""
+"""The initial balance of each account."""
 
 INSUFFICIENT, MISMATCH = "insufficient", "mismatch"
 IN_VAIN = frozenset({INSUFFICIENT, MISMATCH})
-"""Messages of operations that had certainly no effect, though nothing went wrong: too low a balance, another value."""
+"""The messages of operations whose precondition was false. They failed, but are not errors."""
 
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """One operation.
+    """An invocation and its completion.
 
     Attributes:
-        number: unique in its history, in the order of invocation.
-        client: unique; one client has one operation at a time, and is not used again after an UNKNOWN one.
-        region: where the client is.
-        act: what it does.
-        key: which register, counter, ledger or bank.
-        value: what was asked: APPEND (entry,); TRANSFER (from, to, amount); WRITE (new,); COMPARE_AND_SET (old, new);
-            INCREMENT and reads ().
-        answer: what came back: READ_LEDGER the entries; READ_BANK the balances in the order of accounts; READ and
-            READ_COUNTER (value,), with () for none; INCREMENT (new value,); else ().
-        invoked: when it was sent (s, monotonic clock of the runner).
-        completed: when the client knew the result, or gave up (s).
-        result: what is known of it.
-        code: SQLSTATE of the error, "" for none.
-        message: the first words of the error.
-        node: name of the node that the session was with, "" when there was none.
-        stale: a read that asked for old data on purpose.
-        attempt: 1 for the first; a retry bears the number of its first attempt in `retry_of`.
-        retry_of: number of the operation that this one repeats; None for none.
+        number: unique in the history, in order of invocation.
+        client: Jepsen's process. It runs one operation at a time and is retired after an indeterminate one.
+        region: the client's region.
+        key: the name of the register, counter, ledger or bank.
+        value: the arguments: APPEND (element,); TRANSFER (from, to, amount); WRITE (new,); COMPARE_AND_SET (old, new);
+            otherwise ().
+        output: READ_LEDGER the elements; READ_BANK the balances by account; READ and READ_COUNTER (value,), or () if
+            unset; INCREMENT (new value,); otherwise ().
+        invoked: the invocation time (s, monotonic clock of the runner).
+        completed: the time of the response or timeout (s).
+        code: the error's SQLSTATE, or "".
+        message: the start of the error message.
+        node: the database node that served the session; "" without a session.
+        stale: whether this is a deliberately stale read.
+        attempt: the attempt number, starting at 1.
+        retry_of: the operation number of the first attempt, if this is a retry.
     """
 
     number: int
     client: int
     region: str
-    act: Act
+    op_type: Act
     key: str
     value: tuple[int, ...]
-    answer: tuple[int, ...]
+    output: tuple[int, ...]
     invoked: float
     completed: float
     result: Result
@@ -104,5 +101,5 @@ class Operation:
 
     @property
     def declined(self) -> bool:
-        """Whether nothing went wrong, though nothing was done: there was too little to move, or another value."""
+        """Whether the operation failed only on its precondition: insufficient funds or a compare-and-set mismatch."""
         return self.result is Result.FAILED and self.message in IN_VAIN

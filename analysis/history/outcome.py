@@ -1,7 +1,7 @@
-"""How an operation ended, from what its client saw of the end. The same for both engines, which share SQLSTATE.
+"""Classify a SQL operation as acknowledged, failed or indeterminate from its SQLSTATE and transaction phase.
 
-Only the last step of a write can be in doubt: an autocommitted statement, or COMMIT. Whatever stops a client before
-that was sent has had no effect, and no read has any. Of the last step, only the errors named here are certain.
+An error before COMMIT is a definite failure. An error on COMMIT or an autocommitted statement is indeterminate unless
+it is listed here. CockroachDB uses the codes of the PostgreSQL manual, appendix A, and adds XXA00.
 """
 
 from __future__ import annotations
@@ -14,25 +14,25 @@ from analysis.history.operation import Result
 
 
 class Phase(str, Enum):
-    """How far a client had come."""
+    """The phase in which an operation ended."""
 
     CONNECTING = "connecting"
-    """Nothing had been asked yet."""
+    """No statement was sent."""
 
     BEFORE_COMMIT = "before commit"
-    """Within a transaction whose COMMIT was not sent, and never will be: it is rolled back, or the connection ends."""
+    """COMMIT was not sent, so the transaction rolls back."""
 
     COMMIT = "commit"
-    """COMMIT, or a statement that commits by itself, was sent."""
+    """COMMIT or an autocommitted statement was sent."""
 
 
 @dataclass(frozen=True)
 class Problem:
-    """What stopped an operation.
+    """The error that ended an operation.
 
     Attributes:
-        code: SQLSTATE; "" when the server said nothing: the connection broke, or the client's patience ended.
-        message: in the words of the server or of the client library.
+        code: the SQLSTATE; "" for a lost connection or a client timeout.
+        message: the text from the server or driver.
     """
 
     code: str
@@ -40,48 +40,51 @@ class Problem:
 
 
 REFUSED = {
-    "40001": "serialization failure: the transaction was aborted",
-    "25006": "the session is read-only",
-    "25P02": "the transaction had failed before",
-    "28000": "the login was refused",
-    "28P01": "the password was refused",
-    "42501": "the user may not do that",
+    "40001": "serialization_failure",
+    "25006": "read_only_sql_transaction",
+    "25P02": "in_failed_sql_transaction",
+    "28000": "invalid_authorization_specification",
+    "28P01": "invalid_password",
+    "42501": "insufficient_privilege",
 }
-"""Errors of a commit after which it has certainly had no effect."""
+"""Errors after which the transaction definitely did not commit."""
 
-APPLIED = {"XXA00": "committed, though a change of schema failed"}
-"""Errors of a commit that has certainly had its effect."""
+APPLIED = {"XXA00": "transaction_committed_with_schema_change_failure"}
+"""Errors after which the transaction definitely committed."""
 
 AMBIGUOUS = re.compile(r"result is ambiguous", re.I)
 UNREPLICATED = re.compile(r"cancell?ing (the )?wait for synchronous replication|already committed locally", re.I)
-"""A warning with which PostgreSQL acknowledges what it has not replicated."""
+"""PostgreSQL's warning for a commit that no synchronous standby has confirmed."""
 
 
 def result_of(
     phase: Phase,
-    problem: Problem | None = None,
+    error: Problem | None = None,
     *,
     read: bool = False,
     notices: tuple[str, ...] = (),
 ) -> Result:
-    """What is known of an operation that has ended.
+    """Return the result of a completed operation.
 
     Args:
-        phase: how far its client had come when it ended.
-        problem: what stopped it; None for nothing.
-        read: it would not have changed anything in any case.
-        notices: the server's warnings meanwhile, with their details.
+        phase: the phase in which it ended.
+        error: None on success.
+        read: whether it is read-only.
+        notices: the server's warnings, including their details.
+
+    Raises:
+        ValueError: it ended before the commit without an error.
     """
-    if problem is None and phase is not Phase.COMMIT:
-        raise ValueError(f"nothing stopped it, and yet it ended while {phase.value}")
+    if error is None and phase is not Phase.COMMIT:
+        raise ValueError(f"operation ended in phase {phase.value!r} without an error")
     if read or phase is Phase.CONNECTING:
-        return Result.FAILED if problem else Result.OK
+        return Result.FAILED if error else Result.OK
     if any(map(UNREPLICATED.search, notices)):
         return Result.UNKNOWN
-    if problem is None:
+    if error is None:
         return Result.OK
-    if problem.code == "40003" or AMBIGUOUS.search(problem.message):
+    if error.code == "40003" or AMBIGUOUS.search(error.message):
         return Result.UNKNOWN
-    if phase is Phase.BEFORE_COMMIT or problem.code in REFUSED:
+    if phase is Phase.BEFORE_COMMIT or error.code in REFUSED:
         return Result.FAILED
-    return Result.OK if problem.code in APPLIED else Result.UNKNOWN
+    return Result.OK if error.code in APPLIED else Result.UNKNOWN

@@ -1,4 +1,4 @@
-"""A write and its retries as one: whatever its client tried, it meant it once."""
+"""Group a write and its retries into one logical operation."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from analysis.history.operation import Operation, Result
 
 @dataclass(frozen=True, slots=True)
 class Chain:
-    """All attempts at one write, in the order of their invocation.
+    """All attempts of one write, in order of invocation.
 
     Attributes:
-        result: OK when an attempt was acknowledged, else UNKNOWN when one may have taken effect, else FAILED.
-        invoked: when the first attempt was sent that may have taken effect (s).
-        completed: when the first acknowledgement came; infinite when none did.
+        result: OK if an attempt was acknowledged, else UNKNOWN if one is indeterminate, else FAILED.
+        invoked: the invocation time of the first attempt that may have taken effect (s).
+        completed: the time of the first acknowledgement (s); infinity without one.
     """
 
     attempts: tuple[Operation, ...]
@@ -26,21 +26,21 @@ class Chain:
 
     @property
     def effective(self) -> tuple[Operation, ...]:
-        """The attempts that may have taken effect: more than one only when a client repeated what it must not."""
+        """The attempts that may have taken effect. More than one indicates an unsafe retry."""
         return tuple(attempt for attempt in self.attempts if attempt.result is not Result.FAILED)
 
     @property
     def value(self) -> tuple[int, ...]:
-        """What was asked, the same each time."""
+        """The arguments, which all attempts share."""
         return self.attempts[0].value
 
 
 def chains(operations: Iterable[Operation]) -> list[Chain]:
-    """The writes among these operations, which must be of one kind, each with its retries."""
+    """Group writes of one type by their first attempt."""
     attempts: defaultdict[int, list[Operation]] = defaultdict(list)
     for operation in operations:
         attempts[operation.number if operation.retry_of is None else operation.retry_of].append(operation)
-    return [_chain(made) for made in attempts.values()]
+    return [_chain(group) for group in attempts.values()]
 
 
 def _chain(attempts: list[Operation]) -> Chain:

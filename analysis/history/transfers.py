@@ -1,7 +1,7 @@
-"""Can some of these transfers, and no others, turn balances into these? Exact as far as the search goes.
+"""Decide whether a subset of bank transfers explains a change in balances.
 
-The question is a sum of vectors, hard in general and easy here: transfers are settled account by account, the account
-with the fewest of them first. Once all of its transfers are settled, only choices that bring it to its balance stay.
+This is a vector subset-sum problem. The search processes one account at a time, starting with the account that has the
+fewest transfers, and prunes states that can no longer reach the target balance.
 """
 
 from __future__ import annotations
@@ -11,17 +11,17 @@ from itertools import islice
 from typing import TypeAlias
 
 Transfer: TypeAlias = tuple[int, int, int]
-"""From, to, amount."""
+"""(source account, target account, amount)."""
 
 SEARCHED = 20_000
-"""So many choices are followed side by side: some 20 MB, and a few seconds for a hundred transfers."""
+"""The limit on simultaneous states: about 20 MB, and a few seconds for 100 transfers."""
 
 FIRST_TRIED = 100
-"""With so many, one that leads there is nearly always found, if many do."""
+"""The limit for a fast first pass, which usually succeeds if there are many solutions."""
 
 
 def apply(balances: Sequence[int], transfers: Sequence[Transfer]) -> tuple[int, ...]:
-    """The balances after these transfers."""
+    """Return the balances after the transfers."""
     changed = list(balances)
     for source, target, amount in transfers:
         changed[source] -= amount
@@ -32,70 +32,63 @@ def apply(balances: Sequence[int], transfers: Sequence[Transfer]) -> tuple[int, 
 def reachable(
     start: Sequence[int], end: Sequence[int], optional: Sequence[Transfer], limit: int = SEARCHED
 ) -> bool | None:
-    """Whether a subset of the optional transfers leads from the one balances to the others.
+    """Return whether a subset of `optional` turns the balances `start` into `end`.
 
-    Args:
-        start: balances before, by account.
-        end: balances after.
-        optional: transfers that may have happened, each once or not at all.
-        limit: choices that are followed side by side.
-
-    Returns:
-        None when more choices than that would have to be followed, and those that were did not lead there.
+    The result is None if the search was truncated to `limit` states and found no solution.
     """
-    missing = tuple(after - before for before, after in zip(start, end, strict=True))
-    if not any(missing):
+    deltas = tuple(after - before for before, after in zip(start, end, strict=True))
+    if not any(deltas):
         return True
-    if sum(missing):
+    if sum(deltas):
         return False
-    order = _by_account(len(missing), [transfer for transfer in optional if transfer[0] != transfer[1]])
-    least, most = _reach(len(missing), order)
-    if not all(low <= wanted <= high for low, wanted, high in zip(least, missing, most, strict=True)):
+    order = _by_account(len(deltas), [transfer for transfer in optional if transfer[0] != transfer[1]])
+    lower, upper = _reach(len(deltas), order)
+    if not all(low <= delta <= high for low, delta, high in zip(lower, deltas, upper, strict=True)):
         return False
-    found = _search(missing, order, least[:], most[:], min(FIRST_TRIED, limit))
-    return _search(missing, order, least, most, limit) if found is None else found
+    found = _search(deltas, order, lower[:], upper[:], min(FIRST_TRIED, limit))
+    return _search(deltas, order, lower, upper, limit) if found is None else found
 
 
 def _search(
-    missing: tuple[int, ...], order: Sequence[Transfer], least: list[int], most: list[int], limit: int
+    deltas: tuple[int, ...], order: Sequence[Transfer], lower: list[int], upper: list[int], limit: int
 ) -> bool | None:
-    """Follow all choices in that order. `least` and `most`: how far what remains can take each account; used up."""
-    states, cut = {missing}, False
+    """Search breadth-first. Mutates `lower` and `upper`, the bounds on each account's remaining change."""
+    states, truncated = {deltas}, False
     for source, target, amount in order:
-        most[target] -= amount
-        least[source] += amount
-        following = set()
+        upper[target] -= amount
+        lower[source] += amount
+        successors = set()
         for state in states:
-            for taken in (0, amount):
-                at_source, at_target = state[source] + taken, state[target] - taken
-                if least[source] <= at_source <= most[source] and least[target] <= at_target <= most[target]:
+            for applied in (0, amount):
+                at_source, at_target = state[source] + applied, state[target] - applied
+                if lower[source] <= at_source <= upper[source] and lower[target] <= at_target <= upper[target]:
                     changed = list(state)
                     changed[source], changed[target] = at_source, at_target
-                    following.add(tuple(changed))
-        if len(following) > limit:
-            following, cut = set(islice(following, limit)), True
-        states = following
+                    successors.add(tuple(changed))
+        if len(successors) > limit:
+            successors, truncated = set(islice(successors, limit)), True
+        states = successors
     found = any(not any(state) for state in states)
-    return found or (None if cut else False)
+    return found or (None if truncated else False)
 
 
 def _by_account(accounts: int, transfers: Sequence[Transfer]) -> list[Transfer]:
-    """The transfers in an order in which one account after the other is settled."""
+    """Group the transfers by account, smallest group first."""
     order: list[Transfer] = []
     remaining = list(transfers)
     while remaining:
-        touching = [[transfer for transfer in remaining if account in transfer[:2]] for account in range(accounts)]
-        fewest = min(filter(None, touching), key=len)
+        groups = [[transfer for transfer in remaining if account in transfer[:2]] for account in range(accounts)]
+        fewest = min(filter(None, groups), key=len)
         order += sorted(fewest, key=lambda transfer: -transfer[2])
-        account = touching.index(fewest)
+        account = groups.index(fewest)
         remaining = [transfer for transfer in remaining if account not in transfer[:2]]
     return order
 
 
 def _reach(accounts: int, transfers: Sequence[Transfer]) -> tuple[list[int], list[int]]:
-    """How far all transfers together can take each account down and up."""
-    least, most = [0] * accounts, [0] * accounts
+    """Return the lower and upper bounds of each account's change."""
+    lower, upper = [0] * accounts, [0] * accounts
     for source, target, amount in transfers:
-        least[source] -= amount
-        most[target] += amount
-    return least, most
+        lower[source] -= amount
+        upper[target] += amount
+    return lower, upper

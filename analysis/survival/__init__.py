@@ -1,1 +1,1 @@
-"""What an outage did to the database's clients, and whether that was allowed."""
+"""Judge failover, quorum and recovery of the database from recorded outages (DB-SURV)."""

@@ -1,4 +1,4 @@
-"""Service as a region's clients see it: acknowledgements, and the time between them."""
+"""Measure the downtime and classify the errors that each region's SQL clients saw during an outage."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from analysis.facts.outage import Moment, Outage
 from analysis.history.operation import READS, Operation, Result
 
 LULL_S = 2.0
-"""Clients may well be without an acknowledgement for so long, on a busy machine, with nothing being wrong."""
+"""An interval between acknowledgements up to this length (s) may be scheduling jitter on a busy runner."""
 
 ENOUGH = 5
-"""Acknowledgements that make service: one or two may come from a connection that has not noticed yet."""
+"""The acknowledgements needed to show availability. One or two may come from a connection not yet affected."""
 
 
 class Work(str, Enum):
-    """What clients do; the loss of a region can stop one and not the other."""
+    """Reads and writes are measured separately because an outage can stop either alone."""
 
     READS = "reads"
     WRITES = "writes"
@@ -30,18 +30,18 @@ class Work(str, Enum):
 
 @dataclass(frozen=True)
 class Service:
-    """How the clients of one region were served around an outage.
+    """The availability of reads or writes in one region.
 
     Attributes:
-        before: acknowledgements in steady state.
-        usual: the longest time between two of them then (s).
-        since: when the longest time without an acknowledgement began, from the last one before the fault on.
-        until: when it ended: with an acknowledgement, or with the healing.
-        resumed: whether it ended with an acknowledgement.
-        meanwhile: acknowledgements from then until the healing began; from the fault on, where service hardly paused.
-        tried: whether a client was at work in that time.
-        afterwards: acknowledgements after the healing.
-        returned: the longest time without one from the beginning of the healing to the end (s).
+        baseline_acks: the number of acknowledgements in steady state.
+        baseline_interval: the longest interval between them (s).
+        since: the start of the downtime.
+        until: its end: an acknowledgement, or the start of healing.
+        resumed: whether an acknowledgement ended it.
+        outage_acks: the acknowledgements from then until healing; from injection if the downtime was negligible.
+        attempted: whether an operation was in flight during the downtime.
+        healed_acks: the acknowledgements after healing.
+        rejoin_downtime: the longest interval without an acknowledgement since healing started (s).
     """
 
     region: str
@@ -58,55 +58,54 @@ class Service:
 
     @property
     def gap(self) -> float:
-        """The time without service: the RTO that clients saw, or as much of it as was seen (s)."""
+        """The measured RTO (s); a lower bound unless service resumed."""
         return self.until - self.since
 
     @property
     def subject(self) -> str:
-        """Whom it is about, in words."""
+        """A label such as "writes in us-east-1"."""
         return f"{self.work.value} in {self.region}"
 
 
 def operations_of(operations: Iterable[Operation], region: str, work: Work) -> list[Operation]:
-    """What the clients of that region did, by time of completion; reads that asked for old data count for nothing."""
-    wanted = [
+    """Return a region's writes or non-stale reads, sorted by completion."""
+    selected = [
         operation
         for operation in operations
-        if operation.region == region and (operation.act in READS) is (work is Work.READS) and not operation.stale
+        if operation.region == region and (operation.op_type in READS) is (work is Work.READS) and not operation.stale
     ]
-    return sorted(wanted, key=lambda operation: operation.completed)
+    return sorted(selected, key=lambda operation: operation.completed)
 
 
 def service(outage: Outage, region: str, work: Work, until: Moment = Moment.HEALING) -> Service | None:
-    """How the clients of that region were served; None when the outage has no beginning or no such end.
+    """Measure a region's availability from injection to `until`; return None if either milestone is missing.
 
-    The time without service is the longest between two acknowledgements from the last one before the fault to the
-    healing, because some may still come from what the fault has not reached yet; it is open when nothing was
-    acknowledged from then until the healing. Where nobody heals, it is looked for `until` a later moment.
+    Downtime is the longest interval between acknowledgements, not the first, because nodes that the fault has not
+    reached yet may still respond.
     """
-    begun, healing = outage.at(Moment.BEGUN), outage.at(until)
-    if begun is None or healing is None:
+    injected, healing = outage.at(Moment.BEGUN), outage.at(until)
+    if injected is None or healing is None:
         return None
     operations = operations_of(outage.operations, region, work)
     acknowledged = [operation.completed for operation in operations if operation.result is Result.OK]
     steady = outage.at(Moment.STEADY)
     first = 0 if steady is None else bisect_left(acknowledged, steady)
-    split, end = bisect_left(acknowledged, begun), bisect_left(acknowledged, healing)
-    last = acknowledged[split - 1] if split else begun
-    usual = _longest(acknowledged[first:split])
+    split, end = bisect_left(acknowledged, injected), bisect_left(acknowledged, healing)
+    last = acknowledged[split - 1] if split else injected
+    baseline_interval = _longest(acknowledged[first:split])
     pauses = [*pairwise([last, *acknowledged[split:end]]), (acknowledged[end - 1] if end > split else last, healing)]
     start, stop = max(pauses, key=_length)
-    if stop == healing and len(pauses) > 1 and _length(pauses[-1]) <= max(LULL_S, 2 * usual):
-        start, stop = max(pauses[:-1], key=_length)  # the healing began between two acknowledgements
+    if stop == healing and len(pauses) > 1 and _length(pauses[-1]) <= max(LULL_S, 2 * baseline_interval):
+        start, stop = max(pauses[:-1], key=_length)  # healing merely started between two acknowledgements
     resumed = stop < healing
-    paused = stop - start > max(LULL_S, usual)
+    paused = stop - start > max(LULL_S, baseline_interval)
     healed, ended = outage.at(Moment.HEALED), outage.at(Moment.ENDED)
     final = acknowledged[end:]
     return Service(
         region,
         work,
         before=split - first,
-        usual=usual,
+        usual=baseline_interval,
         since=start,
         until=stop,
         resumed=resumed,
@@ -118,31 +117,31 @@ def service(outage: Outage, region: str, work: Work, until: Moment = Moment.HEAL
 
 
 def services(outage: Outage, regions: Iterable[str], until: Moment = Moment.HEALING) -> list[Service]:
-    """Reads and writes of each of these regions."""
-    told = (service(outage, region, work, until) for region in regions for work in Work)
-    return [each for each in told if each]
+    """Measure reads and writes in each region."""
+    measurements = (service(outage, region, work, until) for region in regions for work in Work)
+    return [availability for availability in measurements if availability]
 
 
 def errors(operations: Iterable[Operation]) -> str:
-    """What kinds of errors clients saw, in words: "57P01 8, connection refused 6"; "none" for none."""
+    """Format error counts by category: "57P01 8, connection refused 6", or "none"."""
     kinds = Counter(_error(operation) for operation in operations if went_wrong(operation))
     return listed((f"{kind} {number}" for kind, number in kinds.most_common()), limit=5) or "none"
 
 
 def product(outages: Sequence[Outage]) -> str:
-    """Engine and version of the databases that these outages were made of: "postgresql 18.1"."""
+    """Format the database engine and version: "postgresql 18.1"."""
     return listed(dict.fromkeys(f"{outage.engine} {outage.version}".strip() for outage in outages)) or "no database"
 
 
 def remark(outages: Sequence[Outage]) -> str:
-    """What ran, and which errors its clients saw: the end of every verdict on outages."""
+    """Format the database version and client errors, which every outage verdict ends with."""
     failed = [operation for outage in outages for operation in outage.operations if went_wrong(operation)]
-    seen = f"{count(len(failed), 'operation')} with an error: {errors(failed)}" if failed else "no client saw an error"
-    return f"{product(outages)}; {seen}"
+    summary = f"{count(len(failed), 'client error')}: {errors(failed)}" if failed else "no client errors"
+    return f"{product(outages)}; {summary}"
 
 
 def went_wrong(operation: Operation) -> bool:
-    """Whether it ended otherwise than it should: without success, and not merely in vain."""
+    """Return whether an operation is indeterminate, or failed other than on its precondition."""
     return operation.result is not Result.OK and not operation.declined
 
 
@@ -155,23 +154,22 @@ def _longest(times: Sequence[float]) -> float:
 
 
 def _error(operation: Operation) -> str:
-    """The kind of an error: its SQLSTATE; without one, what happened to the connection, whichever it was."""
     if operation.code:
         return operation.code
-    for kind, words in _CONNECTIONS.items():
-        if words.search(operation.message):
+    for kind, pattern in _CONNECTIONS.items():
+        if pattern.search(operation.message):
             return kind
-    return " ".join(operation.message.split()[:4]) or "no answer"
+    return " ".join(operation.message.split()[:4]) or "no response"
 
 
 _CONNECTIONS = {
     "read-only session": re.compile(r"read-only"),
-    "no answer in time": re.compile(r"no answer"),
+    "query timeout": re.compile(r"no (answer|response)"),
     "connection lost": re.compile(r"closed|unexpected eof|reset|broken pipe|terminat", re.I),
     "connection refused": re.compile(r"refused"),
-    "no connection in time": re.compile(r"no connection within|timeout expired|timed out", re.I),
-    "database starting or ending": re.compile(r"database system is|not accepting clients"),
+    "connect timeout": re.compile(r"no connection within|timeout expired|timed out", re.I),
+    "database starting or stopping": re.compile(r"database system is|not accepting clients"),
     "name not resolved": re.compile(r"resolve|name resolution|name or service|getaddrinfo", re.I),
-    "certificate not believed": re.compile(r"certificate|verify"),
+    "certificate not trusted": re.compile(r"certificate|verify"),
 }
-"""Kinds of trouble with connections, the more telling ones first: a client that tries several hosts tells of each."""
+"""Connection errors in order of precedence: a multi-host connection attempt reports one error per host."""

@@ -1,4 +1,4 @@
-"""For reports: what regions got of each other in the network while one of them was lost, on the outage's own clock."""
+"""Derive when TCP connectivity, routes and DNS between regions were interrupted during an outage."""
 
 from __future__ import annotations
 
@@ -12,30 +12,30 @@ from analysis.facts.outage import Moment, Outage
 
 
 class Fact(str, Enum):
-    """What one region needs to get to another's database, from the bottom up."""
+    """The network functions that a region needs to reach a remote database."""
 
     PATHS = "paths"
     """New TCP connections between probes."""
 
     ROUTES = "routes"
-    """The other region's blocks in the data path of a node (BGP), or its nodes in the tunnel map (Cilium)."""
+    """Kernel routes to remote IPAM blocks (Calico), or tunnel map entries (Cilium)."""
 
     NAMES = "names"
-    """The addresses of the other region's database pods, as the own region's DNS tells them."""
+    """Resolution of the remote database's Service by the local cluster DNS."""
 
 
 class Got(str, Enum):
-    """How much of it was there."""
+    """The state of a signal in one sample."""
 
-    ALL = "all"
-    SOME = "some"
-    """Fewer routes than at other times, or an answer of DNS without an address."""
-    NOTHING = "nothing"
+    ALL = "up"
+    SOME = "degraded"
+    """Fewer routes than the maximum observed, or a DNS response without addresses."""
+    NOTHING = "down"
 
 
 @dataclass(frozen=True)
 class Look:
-    """One look of a region at another, or at itself; `told` is what was seen, in a few words."""
+    """One sample of a signal from `region` to `remote`, which may be the same region."""
 
     at: float
     fact: Fact
@@ -47,11 +47,11 @@ class Look:
 
 @dataclass(frozen=True)
 class Lapse:
-    """From when to when a region did not get all of another.
+    """An interval in which a signal was degraded or down.
 
     Attributes:
-        since: seconds from the first harmful command to the first look that showed it.
-        until: likewise to the first look after the last of these; None when there was none.
+        since: seconds from injection to the first bad sample.
+        until: seconds from injection to the sample after the last bad one; None if the signal did not recover.
     """
 
     fact: Fact
@@ -62,39 +62,47 @@ class Lapse:
 
 
 def looks(outage: Outage) -> Iterator[Look]:
-    """Everything that was seen of the network, each fact on its own in the order of time."""
+    """Yield all network samples, grouped by signal and sorted by time."""
     for path in sorted(outage.paths, key=lambda path: path.at):
-        got, told = (Got.ALL, "answered") if path.answered else (Got.NOTHING, "no answer")
-        yield Look(path.at, Fact.PATHS, path.source, path.target, got, told)
-    most: Counter[tuple[str, str]] = Counter()
-    for each in outage.routes:
-        most[each.region, each.remote] = max(most[each.region, each.remote], each.routes)
-    for each in sorted(outage.routes, key=lambda each: each.at):
-        got = Got.NOTHING if not each.routes else Got.SOME if each.routes < most[each.region, each.remote] else Got.ALL
-        yield Look(each.at, Fact.ROUTES, each.region, each.remote, got, count(each.routes, "route"))
+        state, detail = (Got.ALL, "connected") if path.answered else (Got.NOTHING, "no response")
+        yield Look(path.at, Fact.PATHS, path.source, path.target, state, detail)
+    max_routes: Counter[tuple[str, str]] = Counter()
+    for sample in outage.routes:
+        max_routes[sample.region, sample.remote] = max(max_routes[sample.region, sample.remote], sample.routes)
+    for sample in sorted(outage.routes, key=lambda sample: sample.at):
+        state = (
+            Got.NOTHING
+            if not sample.routes
+            else Got.SOME
+            if sample.routes < max_routes[sample.region, sample.remote]
+            else Got.ALL
+        )
+        yield Look(sample.at, Fact.ROUTES, sample.region, sample.remote, state, count(sample.routes, "route"))
     for name in sorted(outage.names, key=lambda name: name.at):
-        got = Got.ALL if name.addresses else Got.SOME if name.code in ANSWERED else Got.NOTHING
-        told = f"{name.code}, {count(name.addresses, 'A record')}" if name.code else "no answer"
-        yield Look(name.at, Fact.NAMES, name.region, name.remote, got, told)
+        state = Got.ALL if name.addresses else Got.SOME if name.code in ANSWERED else Got.NOTHING
+        detail = f"{name.code}, {count(name.addresses, 'A record')}" if name.code else "no response"
+        yield Look(name.at, Fact.NAMES, name.region, name.remote, state, detail)
 
 
 ANSWERED = ("NOERROR", "NXDOMAIN")
-"""Codes of DNS servers that know whether there is such a name."""
+"""The RCODEs of a definitive DNS response."""
 
 
 def lapses(outage: Outage) -> tuple[Lapse, ...]:
-    """What was lost once the outage had begun, of what was there right before."""
-    begun = outage.at(Moment.BEGUN)
-    if begun is None:
+    """Return the interruptions of signals that were up immediately before injection."""
+    injected = outage.at(Moment.BEGUN)
+    if injected is None:
         return ()
-    lanes: defaultdict[tuple[Fact, str, str], list[Look]] = defaultdict(list)
-    for look in looks(outage):
-        lanes[look.fact, look.region, look.remote].append(look)
-    found = []
-    for (fact, region, remote), lane in lanes.items():
-        before = [look for look in lane if look.at < begun]
-        vain = [place for place, look in enumerate(lane) if look.at >= begun and look.got is not Got.ALL]
-        if vain and before and before[-1].got is Got.ALL:
-            back = [look.at - begun for look in lane[vain[-1] + 1 :]]
-            found.append(Lapse(fact, region, remote, lane[vain[0]].at - begun, back[0] if back else None))
-    return tuple(found)
+    series: defaultdict[tuple[Fact, str, str], list[Look]] = defaultdict(list)
+    for sample in looks(outage):
+        series[sample.fact, sample.region, sample.remote].append(sample)
+    interruptions = []
+    for (fact, region, remote), samples in series.items():
+        before = [sample for sample in samples if sample.at < injected]
+        bad = [index for index, sample in enumerate(samples) if sample.at >= injected and sample.got is not Got.ALL]
+        if bad and before and before[-1].got is Got.ALL:
+            recovered = [sample.at - injected for sample in samples[bad[-1] + 1 :]]
+            interruptions.append(
+                Lapse(fact, region, remote, samples[bad[0]].at - injected, recovered[0] if recovered else None)
+            )
+    return tuple(interruptions)

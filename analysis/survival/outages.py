@@ -1,4 +1,4 @@
-"""What judges of outages have in common: which outages speak, what must be known of them, how a verdict is told."""
+"""Select outages, check that their records are complete, and build the verdicts of the survival judges."""
 
 from __future__ import annotations
 
@@ -14,24 +14,26 @@ from analysis.facts.outage import Moment, Outage
 from analysis.survival.availability import ENOUGH, Service, remark
 
 MOMENTS = (Moment.STEADY, Moment.BEGUN, Moment.EFFECTIVE, Moment.HEALING, Moment.HEALED, Moment.ENDED)
-"""Without these, nothing can be said of an outage. That the database becomes whole again is a judge's matter."""
+"""A missing RECOVERED is not a gap in the record: it can be a violation."""
 
 _PROBE_MARGIN_S = 2.0
 """A probe's time is known only to within its timeout and the latency of the exec stream."""
 
 _MISSING = {
-    Moment.STEADY: "the database was not seen whole, with clients served, before the fault",
-    Moment.EFFECTIVE: "the fault was not seen to have its effect",
+    Moment.STEADY: "no steady state was observed before the fault",
+    Moment.EFFECTIVE: "the fault was not observed to take effect",
 }
 
 
 def of_modes(outages: Sequence[Outage], modes: Collection[OutageMode], regions: int | None = None) -> list[Outage]:
-    """Those of these modes, and where a number is given, of so many regions."""
-    return [each for each in outages if each.mode in modes and (regions is None or len(each.regions) == regions)]
+    """Filter outages by mode and, optionally, by the number of target regions."""
+    return [
+        outage for outage in outages if outage.mode in modes and (regions is None or len(outage.regions) == regions)
+    ]
 
 
 def surviving(plan: Plan, outage: Outage) -> list[str]:
-    """Regions that the outage was not made to."""
+    """Return the regions that the outage does not target."""
     return [region.name for region in plan.regions if region.name not in outage.regions]
 
 
@@ -44,35 +46,33 @@ def told(
     gaps: Iterable[Finding] = (),
     what: str,
     summary: str = "",
-    remedy: str | None = None,
     warnings: Sequence[str] = (),
 ) -> Verdict:
-    """The verdict, with the summary where all is well, and with engine, version and kinds of errors in any case."""
+    """Call `conclude`, report `summary` if the verdict is met, and append the database version and client errors."""
     missing = list(gaps)
     if not outages:
-        missing.append(Finding("the outage that would show it", "to be made", "it was not"))
+        missing.append(Finding("outage", "an outage that tests this requirement", "none was run"))
     verdict = conclude(
-        expected=expected, examined=examined, violations=violations, gaps=missing, what=what, remedy=remedy,
-        warnings=warnings,
-    )  # fmt: skip
+        expected=expected, examined=examined, violations=violations, gaps=missing, what=what, warnings=warnings
+    )
     if not outages:
         return verdict
-    seen = summary if summary and verdict.outcome is Outcome.MET else verdict.observed
-    return replace(verdict, observed=f"{seen} ({remark(outages)})")
+    observed = summary if summary and verdict.outcome is Outcome.MET else verdict.observed
+    return replace(verdict, observed=f"{observed} ({remark(outages)})")
 
 
 def unknown_of(outage: Outage, *parts: str) -> list[Finding]:
-    """What must be known of an outage and is not: its moments, and the named fields of it."""
+    """Return gaps for missing milestones, for the `Outage` fields named in `parts`, and for a leaking partition."""
     absent = [
-        Finding(outage.name, f"the moment {moment.value!r}", _MISSING.get(moment, "it did not come, or was not seen"))
-        for moment in MOMENTS
-        if outage.at(moment) is None
+        Finding(outage.name, "a complete timeline", _MISSING.get(milestone, f"no {milestone.value!r} event recorded"))
+        for milestone in MOMENTS
+        if outage.at(milestone) is None
     ]
     return absent + gap_findings(outage.gaps, "events", *parts) + _leaks(outage)
 
 
 def _leaks(outage: Outage) -> list[Finding]:
-    """Probes that crossed a partition: it was incomplete or ended early, and so proves nothing about the database."""
+    """Report probes that crossed a partition. An incomplete partition proves nothing about the database."""
     effective, healing = outage.at(Moment.EFFECTIVE), outage.at(Moment.HEALING)
     if outage.mode not in (OutageMode.ISOLATION, OutageMode.ONE_WAY) or effective is None or healing is None:
         return []
@@ -87,7 +87,7 @@ def _leaks(outage: Outage) -> list[Finding]:
 
 
 def known_of(outages: Iterable[Outage], gaps: list[Finding], *parts: str) -> Iterator[Outage]:
-    """Those of which all moments and the named fields are known; what is missing of the others is added to the gaps."""
+    """Yield the outages without `outage_gaps`, and append the gaps of the others to `gaps`."""
     for outage in outages:
         unknown = unknown_of(outage, *parts)
         gaps += unknown
@@ -95,27 +95,28 @@ def known_of(outages: Iterable[Outage], gaps: list[Finding], *parts: str) -> Ite
             yield outage
 
 
-def too_little(outage: Outage, served: Service, *, meanwhile: bool = True) -> list[Finding]:
-    """Where clients got too little to say anything: before the fault, after it where they should, and in the end.
-
-    A service that did not resume in time is not too little: it is the deviation that is looked for.
-    """
-    short = [("before the fault", served.before), ("after the healing", served.afterwards)]
-    if meanwhile and served.resumed:
-        short.insert(1, ("between its return and the healing", served.meanwhile))
+def too_little(outage: Outage, availability: Service) -> list[Finding]:
+    """Return a gap for each phase with too few acknowledgements. Failure to resume is for the caller to judge."""
+    phases = [("before the fault", availability.before), ("after healing", availability.afterwards)]
+    if availability.resumed:
+        phases.insert(1, ("between failover and healing", availability.meanwhile))
     return [
         Finding(
-            f"{outage.name}: {served.subject}",
-            f"at least {count(ENOUGH, 'acknowledgement')} {when}",
-            f"only {count(number, 'acknowledgement')} {when}",
+            f"{outage.name}: {availability.subject}",
+            f"at least {count(ENOUGH, 'acknowledgement')} {phase}",
+            f"only {count(number, 'acknowledgement')} {phase}",
         )
-        for when, number in short
+        for phase, number in phases
         if number < ENOUGH
     ]
 
 
 def not_in_turn(plan: Plan, outages: Sequence[Outage]) -> list[Finding]:
-    """Regions that no outage was made to, of those that should each be lost in turn."""
+    """Return a gap if any region was the target of none of the outages."""
     lost = {region for outage in outages for region in outage.regions}
     missing = [region.name for region in plan.regions if region.name not in lost]
-    return [Finding(f"loss of {listed(missing)}", "to be tried", "it was not")] if missing and outages else []
+    return (
+        [Finding(f"loss of {listed(missing)}", "an outage of every region", "not tested")]
+        if missing and outages
+        else []
+    )

@@ -1,4 +1,4 @@
-"""DB-SURV, quorum: nobody acknowledges a write without a majority, and with one everybody is served."""
+"""Verify that the database acknowledges no write without a quorum and stays available with one (DB-SURV)."""
 
 from __future__ import annotations
 
@@ -18,123 +18,123 @@ from analysis.survival.outages import known_of, of_modes, told, too_little, unkn
 from analysis.survival.recovery import history_findings
 
 TRIED = 3
-"""Writes that must have been tried in vain before it is believed that none would have been acknowledged."""
+"""The unacknowledged write attempts needed to conclude that a region accepts none."""
 
 WHOLE_REGIONS = (OutageMode.POWER, OutageMode.PODS, OutageMode.ISOLATION, OutageMode.HANG)
 
-_UNPLACED = Finding("the database", "where its replicas are", "not told, so nobody knows who kept a quorum")
-_SPLIT = "two parts of the database both hold themselves for the majority; a write there is lost when they meet again"
+_UNPLACED = Finding("the database", "replica placement", "placement unknown, so quorum cannot be determined")
+_SPLIT = "split brain: a minority accepts writes, which are lost when the regions reconnect"
 
 
 def judge_no_split_brain(plan: Plan, outages: Sequence[Outage]) -> Verdict:
-    """DB-SURV-003: a region that is cut off acknowledges no write, and its database pods turn not ready."""
-    cut_off = of_modes(outages, (OutageMode.ISOLATION,), regions=1)
+    """DB-SURV-003: verify that an isolated region acknowledges no write and fails its readiness checks."""
+    isolations = of_modes(outages, (OutageMode.ISOLATION,), regions=1)
     violations: list[Finding] = []
     gaps: list[Finding] = []
     examined = 0
-    for outage in known_of(cut_off, gaps, "operations", "sights"):
+    for outage in known_of(isolations, gaps, "operations", "readiness"):
         examined += 1
         for region in outage.regions:
             acknowledged, missing = _acknowledged_alone(outage, region)
             violations += acknowledged
             gaps += missing
-            still_ready, unseen = _readiness(outage, region)
+            still_ready, readiness_gaps = _readiness(outage, region)
             violations += still_ready
-            gaps += unseen
+            gaps += readiness_gaps
     return told(
-        expected="A region that is cut off acknowledges no write, and its database pods report themselves as not ready",
-        outages=cut_off,
+        expected="An isolated region acknowledges no write, and its database pods fail their readiness check",
+        outages=isolations,
         examined=examined,
         violations=violations,
         gaps=gaps,
         what="isolated regions",
-        summary=f"no write was acknowledged in {listed(region for outage in cut_off for region in outage.regions)} "
-        "while cut off, and its database pods were not ready",
+        summary=f"no write was acknowledged in {listed(region for outage in isolations for region in outage.regions)} "
+        "while isolated, and its database pods were not ready",
     )
 
 
 def judge_two_regions(plan: Plan, outages: Sequence[Outage], database: Database) -> Verdict:
-    """DB-SURV-006: without a majority no write is acknowledged, and once it is back so are service and all data.
-
-    Two of four regions can be a majority: CockroachDB gives five voters to what is to survive a region, two in one.
-    """
+    """DB-SURV-006: verify that the loss of two regions stops writes, and that they resume without data loss."""
     limit = plan.budgets.rejoin.total_seconds()
-    expected = f"The loss of two regions stops writes; their return restores service within {limit:g} s, with all data"
+    expected = f"The loss of two regions stops writes; they resume within {limit:g} s of healing, with RPO 0"
     if len(plan.regions) > 4:
         return not_applicable(expected, f"{len(plan.regions)} regions keep a majority when two are lost")
-    lost = of_modes(outages, WHOLE_REGIONS, regions=2)
+    relevant = of_modes(outages, WHOLE_REGIONS, regions=2)
     violations: list[Finding] = []
     gaps: list[Finding] = []
     examined = 0
-    if lost and len(plan.regions) == 4 and not has_primary(database):
-        # The clients' own ranges are not among those that were looked at; the system's are placed by the same rule.
-        ranges = [placed for placed in database.placement if placed.system]
+    if relevant and len(plan.regions) == 4 and not has_primary(database):
+        # Two of four regions can hold three of CockroachDB's five voters. The workload's ranges are not in the facts,
+        # but system ranges are placed by the same rule.
+        ranges = [group for group in database.placement if group.system]
         if not ranges:
             gaps += [*gap_findings(database.gaps, "placement"), _UNPLACED]
-            return told(expected=expected, outages=lost, examined=0, gaps=gaps, what="losses of two regions")
-        if kept := sum(any(_keeps_quorum(placed, regions=outage.regions) for outage in lost) for placed in ranges):
-            reason = f"the two regions that are left have most voters of {kept} of {len(ranges)} system ranges"
+            return told(expected=expected, outages=relevant, examined=0, gaps=gaps, what="two-region outages")
+        if quorate := sum(any(_keeps_quorum(group, regions=outage.regions) for outage in relevant) for group in ranges):
+            reason = f"the two surviving regions keep a quorum for {quorate} of {len(ranges)} system ranges"
             return not_tested(expected, f"needs a loss of quorum: {reason}", opt_in=True)
-    for outage in known_of(lost, gaps, "operations", "finals"):
+    for outage in known_of(relevant, gaps, "operations", "finals"):
         examined += 1
         for region in plan.regions:
             acknowledged, missing = _acknowledged_alone(outage, region.name)
             violations += acknowledged
             if region.name not in outage.regions:
                 gaps += missing
-                late, unsure = _returned(outage, region.name, limit)
+                late, resume_gaps = _returned(outage, region.name, limit)
                 violations += late
-                gaps += unsure
+                gaps += resume_gaps
         anomalies, undecided = history_findings([outage])
         violations += anomalies
         gaps += undecided
     return told(
         expected=expected,
-        outages=lost,
+        outages=relevant,
         examined=examined,
         violations=violations,
         gaps=gaps,
-        what="losses of two regions",
-        summary="no write was acknowledged while two regions were lost; service came back, with all data",
+        what="two-region outages",
+        summary=f"no write acknowledged without a quorum; writes resumed within {limit:g} s of healing; RPO 0",
     )
 
 
 def judge_pod_each(plan: Plan, outages: Sequence[Outage], database: Database) -> Verdict:
-    """DB-SURV-007: one database pod of every region is killed at once; what keeps its quorum goes on being served."""
-    killed = of_modes(outages, (OutageMode.POD_EACH,))
+    """DB-SURV-007: verify recovery after one database pod in every region is killed simultaneously."""
+    relevant = of_modes(outages, (OutageMode.POD_EACH,))
     violations: list[Finding] = []
-    gaps = gap_findings(database.gaps, "placement", "nodes") if killed else []
-    judged: list[Service] = []
+    gaps = gap_findings(database.gaps, "placement", "nodes") if relevant else []
+    all_measurements: list[Service] = []
     remarks: list[str] = []
-    if killed and not database.placement:
+    if relevant and not database.placement:
         gaps.append(_UNPLACED)
-    for outage in killed:
+    for outage in relevant:
         unknown = unknown_of(outage, "operations", "before", "after")
         gaps += unknown
         if unknown or not database.placement:
             continue
-        without = _without_quorum(outage, database)
-        budget = plan.budgets.rejoin if without else plan.budgets.rto
+        inquorate = _without_quorum(outage, database)
+        budget = plan.budgets.rejoin if inquorate else plan.budgets.rto
         limit = budget.total_seconds()
-        served = services(outage, [region.name for region in plan.regions], until=Moment.ENDED)
-        judged += served
-        for each in served:
-            if not each.resumed and each.gap < limit:
-                gaps.append(
-                    Finding(f"{outage.name}: {each.subject}", f"served within {limit:g} s", f"not in {each.gap:.1f} s")
-                )
-            elif each.gap > limit:
-                seen = f"not served for {each.gap:.1f} s"
-                violations.append(Finding(f"{outage.name}: {each.subject}", f"served within {limit:g} s", seen))
+        measurements = services(outage, [region.name for region in plan.regions], until=Moment.ENDED)
+        all_measurements += measurements
+        for availability in measurements:
+            finding = Finding(
+                f"{outage.name}: {availability.subject}",
+                f"an RTO of at most {limit:g} s",
+                f"unavailable for {availability.gap:.1f} s",
+            )
+            if not availability.resumed and availability.gap < limit:
+                gaps.append(finding)
+            elif availability.gap > limit:
+                violations.append(finding)
             else:
-                gaps += too_little(outage, each)
-        longest = max((each.gap for each in served), default=0.0)
-        kept = (
-            f"{count(len(without), 'unit')} of {len(database.placement)} lost the quorum ({listed(without)})"
-            if without
-            else f"all {len(database.placement)} units kept their quorum"
+                gaps += too_little(outage, availability)
+        longest = max((availability.gap for availability in measurements), default=0.0)
+        quorum_note = (
+            f"{len(inquorate)}/{len(database.placement)} replication groups lost quorum ({listed(inquorate)})"
+            if inquorate
+            else "no replication group lost quorum"
         )
-        remarks.append(f"{outage.name}: {kept}; the longest time without service was {longest:.1f} s")
+        remarks.append(f"{outage.name}: RTO {longest:.1f} s (budget {limit:g} s); {quorum_note}")
         anomalies, undecided = history_findings([outage])
         violations += anomalies
         gaps += undecided
@@ -142,108 +142,110 @@ def judge_pod_each(plan: Plan, outages: Sequence[Outage], database: Database) ->
         expected="With one database pod of every region killed at once, service resumes within "
         f"{plan.budgets.rto.total_seconds():g} s ({plan.budgets.rejoin.total_seconds():g} s if a range lost quorum), "
         "with no data lost",
-        outages=killed,
-        examined=len(judged),
+        outages=relevant,
+        examined=len(all_measurements),
         violations=violations,
         gaps=gaps,
-        what="kinds of work",
-        summary="; ".join(remarks),
+        what="regional read and write workloads",
+        summary="; ".join([*remarks, "RPO 0"]),
         warnings=remarks,
     )
 
 
 def _acknowledged_alone(outage: Outage, region: str) -> tuple[list[Finding], list[Finding]]:
-    """Writes that were sent once the fault was effective, and acknowledged before anybody healed: deviations, gaps.
+    """Return (violations, gaps) for writes both invoked and acknowledged while the fault was in effect.
 
-    What was sent before may have been decided before; what hung until the healing was decided after it.
+    A write that overlaps injection or healing may have committed with a quorum.
     """
-    begun, effective, healing = (outage.at(each) for each in (Moment.BEGUN, Moment.EFFECTIVE, Moment.HEALING))
-    if begun is None or effective is None or healing is None:
+    injected, effective, healing = (
+        outage.at(milestone) for milestone in (Moment.BEGUN, Moment.EFFECTIVE, Moment.HEALING)
+    )
+    if injected is None or effective is None or healing is None:
         return [], []
     writes = operations_of(outage.operations, region, Work.WRITES)
-    before = sum(write.result is Result.OK and write.completed < begun for write in writes)
-    tried = [write for write in writes if effective < write.invoked < healing]
-    acknowledged = [write for write in tried if write.result is Result.OK and write.completed < healing]
+    before = sum(write.result is Result.OK and write.completed < injected for write in writes)
+    attempted = [write for write in writes if effective < write.invoked < healing]
+    acknowledged = [write for write in attempted if write.result is Result.OK and write.completed < healing]
     subject, expected = f"{outage.name}: writes in {region}", "none acknowledged"
     if acknowledged:
         first = acknowledged[0]
-        seen = (
-            f"{count(len(acknowledged), 'write')} of {len(tried)} acknowledged, the first sent "
-            f"{first.invoked - effective:.1f} s after the fault was effective "
+        observed = (
+            f"{count(len(acknowledged), 'write')} of {len(attempted)} acknowledged, the first sent "
+            f"{first.invoked - effective:.1f} s after the fault took effect "
             f"(operation {first.number}{f', by {first.node}' if first.node else ''})"
         )
-        return [Finding(subject, expected, seen, _SPLIT)], []
-    if before < ENOUGH or len(tried) < TRIED:
-        seen = f"{count(before, 'write')} acknowledged before and {len(tried)} tried meanwhile, too little to judge by"
-        return [], [Finding(subject, f"{ENOUGH} acknowledged before, and {TRIED} tried meanwhile", seen)]
+        return [Finding(subject, expected, observed, _SPLIT)], []
+    if before < ENOUGH or len(attempted) < TRIED:
+        observed = f"too few writes: {before} acknowledged before the fault, {len(attempted)} attempted during it"
+        return [], [Finding(subject, f"{ENOUGH} acknowledged before the fault, {TRIED} attempted during it", observed)]
     return [], []
 
 
 def _readiness(outage: Outage, region: str) -> tuple[list[Finding], list[Finding]]:
-    """Database pods that still called themselves ready when the isolation had lasted to its end: deviations, gaps."""
-    begun, effective, healing = (outage.at(each) for each in (Moment.BEGUN, Moment.EFFECTIVE, Moment.HEALING))
-    if begun is None or effective is None or healing is None:
+    """Return (violations, gaps) for pods whose last response during the isolation was "ready"."""
+    injected, effective, healing = (
+        outage.at(milestone) for milestone in (Moment.BEGUN, Moment.EFFECTIVE, Moment.HEALING)
+    )
+    if injected is None or effective is None or healing is None:
         return [], []
-    sights = sorted((sight for sight in outage.sights if sight.region == region), key=lambda sight: sight.at)
-    ready_before = {sight.pod for sight in sights if sight.at < begun and sight.ready}
-    last = {sight.pod: sight for sight in sights if effective < sight.at < healing and sight.ready is not None}
-    pods = sorted({pod.name for pod in outage.before if pod.region == region} | {sight.pod for sight in sights})
+    samples = sorted((sample for sample in outage.readiness if sample.region == region), key=lambda sample: sample.at)
+    ready_before = {sample.pod for sample in samples if sample.at < injected and sample.ready}
+    last = {sample.pod: sample for sample in samples if effective < sample.at < healing and sample.ready is not None}
+    pods = sorted({pod.name for pod in outage.before if pod.region == region} | {sample.pod for sample in samples})
     violations, gaps = [], []
     for pod in pods:
         subject = f"{outage.name}: pod {pod} of {region}"
         if pod not in ready_before:
-            gaps.append(Finding(subject, "seen ready before", "it was not, so its readiness tells nothing"))
+            gaps.append(Finding(subject, "ready before the fault (control)", "not observed ready before the fault"))
         elif pod not in last:
-            gaps.append(Finding(subject, "to say whether it is ready while cut off", "it gave no answer"))
+            gaps.append(Finding(subject, "a readiness response", "no readiness response while isolated"))
         elif last[pod].ready:
-            seen = f"still ready {last[pod].at - effective:.1f} s after the fault was effective"
-            cause = "readiness asks only whether the process answers, not whether it has a majority"
-            violations.append(Finding(subject, "not ready while cut off", seen, cause))
+            observed = f"still ready {last[pod].at - effective:.1f} s after the fault took effect"
+            cause = "the readiness endpoint checks only the process, not its quorum"
+            violations.append(Finding(subject, "not ready while isolated", observed, cause))
     if not pods:
-        gaps.append(Finding(f"{outage.name}: {region}", "database pods to be seen", "none was"))
+        gaps.append(Finding(f"{outage.name}: {region}", "database pods", "no database pod observed"))
     return violations, gaps
 
 
 def _returned(outage: Outage, region: str, limit: float) -> tuple[list[Finding], list[Finding]]:
-    """Whether writes of that region were acknowledged in time after the healing: deviations, gaps.
+    """Return (violations, gaps) for the resumption of a region's writes after healing.
 
-    Where one of the lost regions came back first, they must have been with that one alone.
+    If one failed region is restored first, writes must resume before the other is.
     """
-    rest = outage.at(Moment.REST)
-    since, until = outage.at(Moment.HEALING if rest else Moment.HEALED), rest or outage.at(Moment.ENDED)
+    remainder = outage.at(Moment.REST)
+    since, until = outage.at(Moment.HEALING if remainder else Moment.HEALED), remainder or outage.at(Moment.ENDED)
     if since is None or until is None:
         return [], []
     writes = operations_of(outage.operations, region, Work.WRITES)
-    tried = [write for write in writes if since <= write.completed < until]
-    after = [write for write in tried if write.result is Result.OK]
-    when = "the return of one region" if rest else "the healing"
-    subject, expected = f"{outage.name}: writes in {region}", f"served again within {limit:g} s of {when}"
+    attempted = [write for write in writes if since <= write.completed < until]
+    after = [write for write in attempted if write.result is Result.OK]
+    when = "restoring one region" if remainder else "healing"
+    subject, expected = f"{outage.name}: writes in {region}", f"to resume within {limit:g} s of {when}"
     if not after:
-        seen = f"not served for {until - since:.1f} s after it"
-        finding = Finding(subject, expected, f"{seen} ({errors(tried)})")
+        observed = f"unavailable for {until - since:.1f} s after {when}"
+        finding = Finding(subject, expected, f"{observed} ({errors(attempted)})")
         return ([finding], []) if until - since >= limit else ([], [finding])
-    waited = after[0].completed - since
-    if waited > limit:
-        return [Finding(subject, expected, f"served after {waited:.1f} s")], []
+    delay = after[0].completed - since
+    if delay > limit:
+        return [Finding(subject, expected, f"resumed after {delay:.1f} s")], []
     if len(after) < ENOUGH:
-        return [], [Finding(subject, expected, f"only {count(len(after), 'acknowledgement')} after it")]
+        return [], [Finding(subject, expected, f"only {count(len(after), 'acknowledgement')} after {when}")]
     return [], []
 
 
 def _without_quorum(outage: Outage, database: Database) -> list[str]:
-    """Units of data of which a majority of voters ran on pods that were killed."""
+    """Return the replication groups that lost their quorum with the killed pods."""
     uids = {(pod.region, pod.name): pod.uid for pod in outage.before}
     killed = {(end.region, end.pod) for end in outage.ends}
     killed |= {(pod.region, pod.name) for pod in outage.after if uids.get((pod.region, pod.name), pod.uid) != pod.uid}
     nodes = {
         node.name for node in database.nodes if (node.region, node.advertised.partition(":")[0].split(".")[0]) in killed
     }
-    return [
-        f"{placed.unit} of {placed.owner}" for placed in database.placement if not _keeps_quorum(placed, nodes=nodes)
-    ]
+    return [f"{group.unit} of {group.owner}" for group in database.placement if not _keeps_quorum(group, nodes=nodes)]
 
 
-def _keeps_quorum(placed: Placement, *, nodes: Collection[str] = (), regions: Collection[str] = ()) -> bool:
-    """Whether more than half of the voters are left without these nodes and regions."""
-    voters = [replica for replica in placed.replicas if replica.voter]
+def _keeps_quorum(group: Placement, *, nodes: Collection[str] = (), regions: Collection[str] = ()) -> bool:
+    """Return whether a majority of voters remains without these nodes and regions."""
+    voters = [replica for replica in group.replicas if replica.voter]
     return 2 * sum(voter.node not in nodes and voter.region not in regions for voter in voters) > len(voters)

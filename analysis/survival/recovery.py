@@ -1,4 +1,4 @@
-"""DB-SURV, return: a region comes back by itself, nothing acknowledged is lost, pods end cleanly."""
+"""Verify that regions rejoin after an outage, no acknowledged write is lost and pods shut down gracefully."""
 
 from __future__ import annotations
 
@@ -18,113 +18,115 @@ from analysis.survival.availability import ENOUGH, Work, operations_of, service
 from analysis.survival.outages import known_of, of_modes, surviving, told, unknown_of
 
 LOSSES = (OutageMode.PODS, OutageMode.ISOLATION, OutageMode.POWER, OutageMode.ONE_WAY, OutageMode.HANG)
-"""Modes that take a region away from the database."""
+"""The modes in which the database loses a region."""
 
 DIFFERENT = frozenset({Kind.DIVERGENT})
 
 
 def judge_rejoin(plan: Plan, outages: Sequence[Outage]) -> Verdict:
-    """DB-SURV-004: after its return a region takes part again with all its replicas, by itself and in time."""
+    """DB-SURV-004: verify that the database is fully replicated within the rejoin budget after healing."""
     limit = plan.budgets.rejoin.total_seconds()
-    lost = of_modes(outages, (*LOSSES, OutageMode.SHUTDOWN))
+    relevant = of_modes(outages, (*LOSSES, OutageMode.SHUTDOWN))
     violations: list[Finding] = []
     gaps: list[Finding] = []
     warnings: list[str] = []
     times: list[float] = []
-    for outage in known_of(lost, gaps):
-        healed, whole, ended = (outage.at(each) for each in (Moment.HEALED, Moment.WHOLE, Moment.ENDED))
+    for outage in known_of(relevant, gaps):
+        healed, recovered, ended = (outage.at(milestone) for milestone in (Moment.HEALED, Moment.WHOLE, Moment.ENDED))
         assert healed is not None
         assert ended is not None
-        unread = gap_findings(outage.gaps, "finals")
-        gaps += unread
+        read_gaps = gap_findings(outage.gaps, "finals")
+        gaps += read_gaps
         subject = f"{outage.name}: {listed(outage.regions)}"
-        expected = f"the database whole again within {limit:g} s of the return"
-        if whole is None:
-            finding = Finding(subject, expected, f"not whole in the {ended - healed:.1f} s that it was watched")
+        expected = f"fully replicated within {limit:g} s of healing"
+        if recovered is None:
+            finding = Finding(subject, expected, f"not fully replicated after {ended - healed:.1f} s")
             (violations if ended - healed >= limit else gaps).append(finding)
             continue
-        times.append(whole - healed)
-        if whole - healed > limit:
-            violations.append(Finding(subject, expected, f"whole after {whole - healed:.1f} s"))
-        if unread:
+        times.append(recovered - healed)
+        if recovered - healed > limit:
+            violations.append(Finding(subject, expected, f"fully replicated after {recovered - healed:.1f} s"))
+        if read_gaps:
             continue
         gaps += _unread(plan, outage)
         anomalies, _ = history_findings([outage], DIFFERENT)
         violations += anomalies
-        gaps += _idle_after_return(outage, whole)
-        unserved, remarks = _disturbed_by_return(plan, outage)
-        violations += unserved
+        gaps += _idle_after_return(outage, recovered)
+        interruptions, remarks = _disturbed_by_return(plan, outage)
+        violations += interruptions
         warnings += remarks
     return told(
-        expected=f"After a region's return the database is whole again within {limit:g} s, without anybody's help",
-        outages=lost,
+        expected=f"The database is fully replicated within {limit:g} s of healing, without intervention",
+        outages=relevant,
         examined=len(times),
         violations=violations,
         gaps=gaps,
-        what="returns",
-        summary=f"whole again after {max(times, default=0.0):.1f} s at most, {count(len(times), 'time')}",
-        remedy="read what the database pods of that region said last (histories/): what do they wait for?",
+        what="recoveries",
+        summary=f"slowest rejoin {max(times, default=0.0):.1f} s (budget {limit:g} s) in {count(len(times), 'outage')}",
         warnings=warnings,
     )
 
 
 def judge_nothing_lost(plan: Plan, outages: Sequence[Outage]) -> Verdict:
-    """DB-SURV-005: over all outages, the history of operations shows nothing that a correct database never does."""
+    """DB-SURV-005: verify that no history has a lost write or another consistency anomaly."""
     violations, gaps = history_findings(outages)
     acknowledged = 0
     for outage in outages:
         gaps += unknown_of(outage, "operations", "finals") + _unread(plan, outage)
         writes = [
-            operation for operation in outage.operations if operation.result is Result.OK and operation.act not in READS
+            operation
+            for operation in outage.operations
+            if operation.result is Result.OK and operation.op_type not in READS
         ]
         if len(writes) < ENOUGH:
-            gaps.append(Finding(outage.name, "writes to be acknowledged", f"only {len(writes)} were"))
+            gaps.append(Finding(outage.name, f"at least {ENOUGH} writes", f"only {len(writes)} writes acknowledged"))
         acknowledged += len(writes)
-    unknown = sum(each.result is Result.UNKNOWN for outage in outages for each in outage.operations)
+    indeterminate = sum(op.result is Result.UNKNOWN for outage in outages for op in outage.operations)
     return told(
-        expected="No acknowledged write is lost, nothing is there that failed or that nobody wrote, no read is wrong",
+        expected="No acknowledged write is lost (RPO 0), and the history has no consistency anomaly",
         outages=outages,
         examined=acknowledged,
         violations=violations,
         gaps=gaps,
         what="acknowledged writes",
-        summary=f"all {acknowledged} acknowledged writes of {count(len(outages), 'outage')} are there; "
-        f"{count(unknown, 'operation')} of unknown result accounted for",
+        summary=f"RPO 0: none of {acknowledged} acknowledged writes lost in {count(len(outages), 'outage')}; "
+        f"no anomalies, {count(indeterminate, 'indeterminate operation')}",
     )
 
 
 def judge_shutdown(plan: Plan, outages: Sequence[Outage]) -> Verdict:
-    """DB-SURV-013: a database pod that is told to end does so by itself, with exit code 0, in its grace period."""
-    told_to_end = of_modes(outages, (OutageMode.SHUTDOWN,))
+    """DB-SURV-013: verify that a database pod exits with code 0 within its grace period after SIGTERM."""
+    shutdowns = of_modes(outages, (OutageMode.SHUTDOWN,))
     violations: list[Finding] = []
     gaps: list[Finding] = []
-    ends = [(outage, end) for outage in told_to_end for end in outage.ends]
-    for outage in told_to_end:
+    ends = [(outage, end) for outage in shutdowns for end in outage.ends]
+    for outage in shutdowns:
         gaps += gap_findings(outage.gaps, "ends")
         if not outage.ends:
-            gaps.append(Finding(outage.name, "the end of a pod", "not seen"))
+            gaps.append(Finding(outage.name, "a pod termination", "termination not observed"))
     for outage, end in ends:
         subject = f"{outage.name}: pod {qualified((end.region, end.pod))}"
         expected = f"exit code 0 within its grace period of {end.grace:g} s"
         if not end.grace:
-            why = "the StatefulSet's terminationGracePeriodSeconds is 0"
-            violations.append(Finding(subject, "time to end", "none: it is killed at once", why))
+            reason = "the StatefulSet's terminationGracePeriodSeconds is 0"
+            violations.append(Finding(subject, "a grace period", "killed without a grace period", reason))
         elif end.exit_code is None or end.seconds is None:
-            seen = "its end was not seen" if end.seconds is None else "its exit code was not seen"
-            gaps.append(Finding(subject, expected, seen))
+            observed = "termination not observed" if end.seconds is None else "exit code not observed"
+            gaps.append(Finding(subject, expected, observed))
         elif end.exit_code or end.seconds > end.grace:
-            cause = "it was killed when its time was over" if end.exit_code == 137 or end.seconds > end.grace else None
-            seen = f"exit code {end.exit_code} after {end.seconds:.1f} s"
-            violations.append(Finding(subject, expected, seen, cause))
+            cause = "SIGKILL after the grace period" if end.exit_code == 137 or end.seconds > end.grace else None
+            observed = f"exit code {end.exit_code} after {end.seconds:.1f} s"
+            violations.append(Finding(subject, expected, observed, cause))
     return told(
-        expected="A database pod that is told to end does so with exit code 0 within its grace period",
-        outages=told_to_end,
+        expected="After SIGTERM, a database pod exits with code 0 within its grace period",
+        outages=shutdowns,
         examined=len(ends),
         violations=violations,
         gaps=gaps,
-        what="ends of pods",
+        what="pod terminations",
         summary=listed(
-            f"{qualified((end.region, end.pod))} ended by itself after {end.seconds or 0:.1f} s" for _, end in ends
+            f"{qualified((end.region, end.pod))} exited 0 after {end.seconds or 0:.1f} s (grace period {end.grace:g} s)"
+            for _, end in ends
         ),
     )
 
@@ -132,49 +134,44 @@ def judge_shutdown(plan: Plan, outages: Sequence[Outage]) -> Verdict:
 def history_findings(
     outages: Sequence[Outage], only: frozenset[Kind] | None = None
 ) -> tuple[list[Finding], list[Finding]]:
-    """What the histories of these outages show that must not be, and what could not be decided.
+    """Check the histories and return (violations, gaps), restricted to the anomaly kinds in `only` if given.
 
-    Each outage has keys of its own. What later outages read of them counts too: a write that survived its own outage
-    must survive the next ones.
-
-    Args:
-        outages: in any order.
-        only: kinds of anomalies that matter; all of them when not given.
+    Each outage has its own keys. Rereads of them after later outages count as final reads.
     """
     violations: list[Finding] = []
     gaps: list[Finding] = []
     for outage in outages:
-        for found in check(outage.operations, _finals_of(outage, outages)):
-            if only is not None and found.kind not in only:
+        for anomaly in check(outage.operations, _finals_of(outage, outages)):
+            if only is not None and anomaly.kind not in only:
                 continue
-            finding = Finding(f"{outage.name}: {found.kind.value}", "nothing of the kind", _told(outage, found))
-            (gaps if found.kind is Kind.NOT_DECIDED else violations).append(finding)
+            finding = Finding(f"{outage.name}: {anomaly.kind.value}", "no anomaly", _told(outage, anomaly))
+            (gaps if anomaly.kind is Kind.NOT_DECIDED else violations).append(finding)
     return violations, gaps
 
 
 def _finals_of(outage: Outage, outages: Sequence[Outage]) -> list[Operation]:
-    """The final reads of an outage's keys, and the reads of them after later outages, with numbers of their own."""
+    """Return an outage's final reads and later rereads of its keys, renumbered to be unique."""
     keys = {operation.key for operation in outage.operations}
-    elsewhere = [read for other in outages if other is not outage for read in other.rereads if read.key in keys]
-    taken = max((operation.number for operation in (*outage.operations, *outage.finals)), default=0)
-    renumbered = [replace(read, number=taken + n) for n, read in enumerate(elsewhere, 1)]
+    rereads = [read for other in outages if other is not outage for read in other.rereads if read.key in keys]
+    last_number = max((operation.number for operation in (*outage.operations, *outage.finals)), default=0)
+    renumbered = [replace(read, number=last_number + n) for n, read in enumerate(rereads, 1)]
     return [*outage.finals, *renumbered]
 
 
-def _told(outage: Outage, found: Anomaly) -> str:
-    since, until = (moment - outage.origin for moment in found.times)
-    return f"{found.explanation} ({since:.1f} s to {until:.1f} s of the outage)"
+def _told(outage: Outage, anomaly: Anomaly) -> str:
+    since, until = (at - outage.origin for at in anomaly.times)
+    return f"{anomaly.explanation} ({since:.1f} s to {until:.1f} s of the outage)"
 
 
 def _unread(plan: Plan, outage: Outage) -> list[Finding]:
-    """Regions from which nothing was read once all was over, by kind of workload that was used."""
-    read = {(final.region, final.act) for final in outage.finals if final.result is Result.OK and not final.stale}
-    used = {_READ_BY[operation.act] for operation in outage.operations if operation.act in _READ_BY}
+    """Return a gap for each region and workload without a successful final read."""
+    read = {(final.region, final.op_type) for final in outage.finals if final.result is Result.OK and not final.stale}
+    used = {_READ_BY[operation.op_type] for operation in outage.operations if operation.op_type in _READ_BY}
     return [
-        Finding(f"{outage.name}: {region.name}", f"{act.value} once the database was whole", "it was not read")
+        Finding(f"{outage.name}: {region.name}", f"a final {op_type.value}", f"no successful final {op_type.value}")
         for region in plan.regions
-        for act in sorted(used)
-        if (region.name, act) not in read
+        for op_type in sorted(used)
+        if (region.name, op_type) not in read
     ]
 
 
@@ -185,49 +182,49 @@ _READ_BY = {
     Act.COMPARE_AND_SET: Act.READ,
     Act.INCREMENT: Act.READ_COUNTER,
 }
-"""What shows that a write is there."""
+"""The read that verifies each type of write."""
 
 
-def _idle_after_return(outage: Outage, whole: float) -> list[Finding]:
-    """Regions that returned whose clients were not served once the database was whole, or did not try."""
+def _idle_after_return(outage: Outage, recovered: float) -> list[Finding]:
+    """Return gaps for restored regions without a successful read or write after recovery."""
     return [
-        Finding(f"{outage.name}: {work.value} in {region}", "to be served once the database is whole", "none were")
+        Finding(f"{outage.name}: {work.value} in {region}", "an acknowledgement", "none acknowledged after recovery")
         for region in outage.regions
         for work in Work
         if not any(
-            each.result is Result.OK and each.completed >= whole
-            for each in (
+            op.result is Result.OK and op.completed >= recovered
+            for op in (
                 *operations_of(outage.operations, region, work),
                 *(outage.finals if work is Work.READS else ()),
             )
-            if each.region == region
+            if op.region == region
         )
     ]
 
 
 def _disturbed_by_return(plan: Plan, outage: Outage) -> tuple[list[Finding], list[str]]:
-    """Surviving regions whose service stood still while the lost one came back: longer than any outage may, or a bit.
+    """Return (violations, warnings) for downtime in surviving regions while the failed region rejoins.
 
-    Where no majority had survived, there was no service that the return could disturb.
+    If quorum was lost, there was no service to interrupt.
     """
     if 2 * len(outage.regions) >= len(plan.regions):
         return [], []
-    may, notable = plan.budgets.rto.total_seconds(), plan.budgets.stall.total_seconds()
-    told_of = [service(outage, region, work) for region in surviving(plan, outage) for work in Work]
-    stood = [each for each in told_of if each and each.returned > notable]
+    rto, stall_budget = plan.budgets.rto.total_seconds(), plan.budgets.stall.total_seconds()
+    measurements = [service(outage, region, work) for region in surviving(plan, outage) for work in Work]
+    stalled = [availability for availability in measurements if availability and availability.returned > stall_budget]
     violations = [
         Finding(
-            f"{outage.name}: {each.subject}",
-            f"served on while the region comes back, or again within {may:g} s",
-            f"not served for {each.returned:.1f} s while it came back",
-            "the return makes the others vote again, or takes a part over that it is not ready for",
+            f"{outage.name}: {availability.subject}",
+            f"at most {rto:g} s of downtime during the rejoin",
+            f"unavailable for {availability.returned:.1f} s during the rejoin",
+            "the rejoining region triggers an election, or takes over leadership before it has caught up",
         )
-        for each in stood
-        if each.returned > may
+        for availability in stalled
+        if availability.returned > rto
     ]
     remarks = [
-        f"{outage.name}: {each.subject} stood still for {each.returned:.1f} s while the region came back"
-        for each in stood
-        if each.returned <= may
+        f"{outage.name}: {availability.subject} stalled for {availability.returned:.1f} s during the rejoin"
+        for availability in stalled
+        if availability.returned <= rto
     ]
     return violations, remarks

@@ -1,4 +1,4 @@
-"""Waiting: for how long somebody who had asked was left without an answer, and for how long nobody had asked."""
+"""Measure stalls and idle periods in the history of SQL clients."""
 
 from __future__ import annotations
 
@@ -9,28 +9,28 @@ from analysis.history.operation import Operation, Result
 
 
 def longest_wait(operations: Sequence[Operation], since: float, until: float) -> float:
-    """The longest time (s) in which operations were under way, or had failed, and none succeeded.
+    """Return the longest interval (s) in which operations were pending or failing and none succeeded.
 
-    It begins with the last success, or when somebody asked after it, whichever is later: while nobody asks, nothing is
-    missed. What was asked and failed at once goes on being waited for.
+    A stall starts at the last success or the next invocation, whichever is later, so idle time does not count. A fast
+    failure does not end it.
 
     Args:
-        operations: of one kind, of one region's clients, by time of completion.
-        since: from when on (s, monotonic).
-        until: a wait that is still going on then counts as far as there.
+        operations: the reads or the writes of one region, sorted by completion.
+        since: the start of the window (s, monotonic).
+        until: the end of the window, which truncates an ongoing stall.
     """
-    answered = [each.completed for each in operations if each.result is Result.OK and since < each.completed < until]
-    first_asked = list(accumulate((each.invoked for each in reversed(operations)), min, initial=until))[::-1]
-    longest, place = 0.0, 0
-    for last, answer in pairwise((since, *answered, until)):
-        while place < len(operations) and operations[place].completed <= last:
-            place += 1
-        longest = max(longest, answer - max(last, first_asked[place]))
+    successes = [op.completed for op in operations if op.result is Result.OK and since < op.completed < until]
+    first_invoked = list(accumulate((op.invoked for op in reversed(operations)), min, initial=until))[::-1]
+    longest, index = 0.0, 0
+    for last, success in pairwise((since, *successes, until)):
+        while index < len(operations) and operations[index].completed <= last:
+            index += 1
+        longest = max(longest, success - max(last, first_invoked[index]))
     return longest
 
 
 def longest_silence(operations: Iterable[Operation], since: float, until: float) -> float:
-    """The longest time (s) between those two moments in which no operation was under way: a pause could hide there."""
+    """Return the longest interval (s) in the window with no operation in flight. It could hide a stall."""
     longest, covered = 0.0, since
     for operation in sorted(operations, key=lambda operation: operation.invoked):
         if operation.completed > since and operation.invoked < until:

@@ -1,4 +1,4 @@
-"""The timeline of an outage: what clients got, what the network let through, what the database said of itself."""
+"""Draw an outage as an SVG timeline of SQL operations, network state and pod readiness."""
 
 from __future__ import annotations
 
@@ -21,64 +21,64 @@ from reporting.figures.canvas import FAINT, RIGHT, TEXT, WIDTH, Canvas
 OK, FAILED, UNKNOWN = "#009e73", "#e69f00", "#d55e00"
 WELL, SOME, NONE, LEADS = "#8fd3bd", "#f3cf87", "#d55e00", "#0072b2"
 AWAY, RETURN = "#efefef", "#f8f8f8"
-"""Colours that most kinds of colour-blindness tell apart."""
+"""Colours that remain distinct with the common forms of colour blindness."""
 
 DECLINED = "#66c9a4"
-COLOURS = {"acknowledged": OK, "declined": DECLINED, "failed": FAILED, "unknown": UNKNOWN}
-"""What came of operations, in the words of the figure; what the database declines, it has served."""
+COLOURS = {"acknowledged": OK, "declined": DECLINED, "failed": FAILED, "indeterminate": UNKNOWN}
+"""Colours by operation result. Declined operations are green because the database was available."""
 
 BIN_S = 0.25
 NAME_ROWS = 3
 LINE = 190
-"""Characters of a remark that fit beside each other."""
+"""The wrap width of remarks (characters)."""
 
 BARS, STRIP = 34.0, 9.0
-"""Heights of a lane of operations, and of one that shows a state (pixels)."""
+"""The heights of an operation lane and a state lane (pixels)."""
 
 WORDS = {
-    OutageMode.PODS: "the database pods of {} were killed, and kept from coming back",
-    OutageMode.ISOLATION: "{} was cut off from the other regions",
-    OutageMode.POWER: "{} lost all power: links first, then every process",
-    OutageMode.ONE_WAY: "what {} sent to the other regions was lost",
-    OutageMode.HANG: "the database processes of {} stood still",
-    OutageMode.CONTROL_PLANE: "the Kubernetes control plane of {} stopped",
-    OutageMode.ROUTING: "the mesh's routing control of {} restarted",
-    OutageMode.POD_EACH: "a database pod of each of {} was killed, all at once",
-    OutageMode.SHUTDOWN: "a database pod of {} was told to end",
+    OutageMode.PODS: "database pods in {} killed and kept down",
+    OutageMode.ISOLATION: "{} partitioned from the other regions",
+    OutageMode.POWER: "power loss in {}",
+    OutageMode.ONE_WAY: "packets from {} to other regions dropped",
+    OutageMode.HANG: "database processes in {} paused (SIGSTOP)",
+    OutageMode.CONTROL_PLANE: "Kubernetes control plane of {} stopped",
+    OutageMode.ROUTING: "routing control plane of {} restarted",
+    OutageMode.POD_EACH: "one database pod killed in each of {}",
+    OutageMode.SHUTDOWN: "graceful shutdown of a database pod in {}",
 }
 
 GOT = {Got.ALL: WELL, Got.SOME: SOME, Got.NOTHING: NONE}
 NETWORK = {
     Fact.PATHS: "new TCP connections between probes",
-    Fact.ROUTES: "to the other regions' blocks, in the data path of a node",
-    Fact.NAMES: "of each region's database pods, as DNS tells them",
+    Fact.ROUTES: "to remote pod CIDRs, in the data plane of one node",
+    Fact.NAMES: "DNS resolution of each region's database Service",
 }
 
 SHOWN = {
-    Moment.BEGUN: "begun",
-    Moment.EFFECTIVE: "has its effect",
+    Moment.BEGUN: "injection",
+    Moment.EFFECTIVE: "in effect",
     Moment.HEALING: "healing",
-    Moment.REST: "the rest returns",
-    Moment.WHOLE: "whole again",
-    Moment.ENDED: "clients end",
+    Moment.REST: "healing remainder",
+    Moment.WHOLE: "recovered",
+    Moment.ENDED: "workload stopped",
 }
 
 Change: TypeAlias = tuple[float, str, str]
-"""When a state began, its colour, and what it was in words."""
+"""(time, colour, description) of a sampled state."""
 
 
 def draw(plan: Plan, outage: Outage) -> str:
-    """The figure, as SVG. Seconds are counted from the first harmful command."""
-    zero = outage.at(Moment.BEGUN) or outage.origin
-    begins = [operation.invoked for operation in outage.operations] or [outage.origin]
+    """Return the timeline as an SVG document. Times are seconds since fault injection."""
+    origin = outage.at(Moment.BEGUN) or outage.origin
+    starts = [operation.invoked for operation in outage.operations] or [outage.origin]
     ends = [event.at for event in outage.events] + [operation.completed for operation in outage.operations]
-    canvas = Canvas(min(begins) - zero, max(ends, default=zero + 1) - zero)
+    canvas = Canvas(min(starts) - origin, max(ends, default=origin + 1) - origin)
     _title(canvas, outage)
     top = canvas.y
-    _operations(canvas, plan, outage, zero)
-    _network(canvas, outage, zero)
-    _pods(canvas, outage, zero)
-    _moments(canvas, outage.events, zero, top)
+    _operations(canvas, plan, outage, origin)
+    _network(canvas, outage, origin)
+    _pods(canvas, outage, origin)
+    _moments(canvas, outage.events, origin, top)
     canvas.y += 8
     canvas.axis()
     _legend(canvas)
@@ -87,83 +87,89 @@ def draw(plan: Plan, outage: Outage) -> str:
 
 
 def _title(canvas: Canvas, outage: Outage) -> None:
-    what = WORDS[outage.mode].format(listed(outage.regions))
-    primary = f"writes were decided in {outage.primary or 'a region that is not known'}"
-    canvas.label(f"{outage.name}: {what}", 12, 26, size=16, bold=True)
-    canvas.label(
-        f"{outage.engine} {outage.version}; before, {primary}; {outage.seconds:.1f} s in all", 12, 44, colour=FAINT
-    )
-    canvas.y = 62 + 12 * NAME_ROWS  # the names of moments stand above
+    title = WORDS[outage.mode].format(listed(outage.regions))
+    primary = f"initial primary region: {outage.primary or 'unknown'}"
+    canvas.label(f"{outage.name}: {title}", 12, 26, size=16, bold=True)
+    canvas.label(f"{outage.engine} {outage.version}; {primary}; duration {outage.seconds:.1f} s", 12, 44, colour=FAINT)
+    canvas.y = 62 + 12 * NAME_ROWS  # space for the milestone labels
 
 
-def _operations(canvas: Canvas, plan: Plan, outage: Outage, zero: float) -> None:
-    """Bars of operations for each region, and below them the longest times without success."""
-    canvas.heading("SQL", f"operations per {BIN_S:g} s by the region of their client; longest time without success")
+def _operations(canvas: Canvas, plan: Plan, outage: Outage, origin: float) -> None:
+    """Draw each region's operation histogram, with its read and write downtime below."""
+    canvas.heading("SQL", f"operations per {BIN_S:g} s by client region; brackets show the longest downtime")
     lanes: defaultdict[str, defaultdict[int, Counter[str]]] = defaultdict(lambda: defaultdict(Counter))
     for operation in outage.operations:
-        lanes[operation.region][int((operation.completed - zero) // BIN_S)][_outcome(operation)] += 1
-    most = max((found.total() for lane in lanes.values() for found in lane.values()), default=1)
+        lanes[operation.region][int((operation.completed - origin) // BIN_S)][_outcome(operation)] += 1
+    peak = max((counts.total() for lane in lanes.values() for counts in lane.values()), default=1)
     rows = {(row.region, row.work): row for row in timetable(plan, outage)}
     for region in (region.name for region in plan.regions):
         base = canvas.y + BARS
         canvas.name(region, base - 12)
         if region in outage.regions:
             canvas.name(outage.mode.value, base + 1, colour=UNKNOWN)
-        for number, found in lanes[region].items():
-            _bar(canvas, number, found, base, BARS / most)
+        for number, counts in lanes[region].items():
+            _bar(canvas, number, counts, base, BARS / peak)
         canvas.rule(base)
         canvas.y = base + 2
         for work in Work:
-            row, seen = rows.get((region, work)), service(outage, region, work)
-            if row and seen:
+            row, availability = rows.get((region, work)), service(outage, region, work)
+            if row and availability:
                 canvas.y += 12
-                told = f"{work.value} {row.gap:.2f} s" + ("" if row.served else ", no end before the healing")
-                told += "" if row.budget is None else f" (budget {row.budget:g} s)"
-                canvas.bracket(seen.since - zero, seen.until - zero, canvas.y, TEXT if row.kept else UNKNOWN, told)
+                text = f"{work.value} {row.gap:.2f} s" + ("" if row.served else ", not resumed before healing")
+                text += "" if row.budget is None else f" (budget {row.budget:g} s)"
+                canvas.bracket(
+                    availability.since - origin,
+                    availability.until - origin,
+                    canvas.y,
+                    TEXT if row.kept else UNKNOWN,
+                    text,
+                )
         canvas.y += 12
 
 
 def _outcome(operation: Operation) -> str:
     if operation.declined:
         return "declined"
-    return {Result.OK: "acknowledged", Result.FAILED: "failed", Result.UNKNOWN: "unknown"}[operation.result]
+    return {Result.OK: "acknowledged", Result.FAILED: "failed", Result.UNKNOWN: "indeterminate"}[operation.result]
 
 
-def _bar(canvas: Canvas, number: int, found: Counter[str], base: float, height: float) -> None:
-    """The operations that ended in one bin, successes lowest."""
-    tip = f"{number * BIN_S:+.2f} s: " + ", ".join(f"{found[outcome]} {outcome}" for outcome in COLOURS)
+def _bar(canvas: Canvas, number: int, counts: Counter[str], base: float, height: float) -> None:
+    """Draw the stacked bar of one histogram bin."""
+    tip = f"{number * BIN_S:+.2f} s: " + ", ".join(f"{counts[outcome]} {outcome}" for outcome in COLOURS)
     for outcome, colour in COLOURS.items():
-        if found[outcome]:
-            base -= height * found[outcome]
-            canvas.span(number * BIN_S, (number + 0.9) * BIN_S, base, height * found[outcome], colour, tip)
+        if counts[outcome]:
+            base -= height * counts[outcome]
+            canvas.span(number * BIN_S, (number + 0.9) * BIN_S, base, height * counts[outcome], colour, tip)
 
 
-def _network(canvas: Canvas, outage: Outage, zero: float) -> None:
-    """What regions got of each other: connections, routes, names."""
+def _network(canvas: Canvas, outage: Outage, origin: float) -> None:
     lanes: defaultdict[Fact, defaultdict[str, list[Change]]] = defaultdict(lambda: defaultdict(list))
-    for look in looks(outage):
-        lanes[look.fact][f"{look.region} → {look.remote}"].append((look.at - zero, GOT[look.got], look.told))
+    for sample in looks(outage):
+        lanes[sample.fact][f"{sample.region} → {sample.remote}"].append(
+            (sample.at - origin, GOT[sample.got], sample.told)
+        )
     for fact, remark in NETWORK.items():
         _strips(canvas, fact.value.capitalize(), remark, dict(sorted(lanes[fact].items())))
 
 
-def _pods(canvas: Canvas, outage: Outage, zero: float) -> None:
-    """What the database's pods said of themselves."""
+def _pods(canvas: Canvas, outage: Outage, origin: float) -> None:
     lanes: defaultdict[str, list[Change]] = defaultdict(list)
-    for sight in sorted(outage.sights, key=lambda sight: (sight.region, sight.pod, sight.at)):
-        lanes[sight.pod if sight.region in sight.pod else f"{sight.region}/{sight.pod}"].append(_seen(sight, zero))
-    _strips(canvas, "Pods", "what they answer when they are asked whether they are ready", lanes)
+    for sample in sorted(outage.readiness, key=lambda sample: (sample.region, sample.pod, sample.at)):
+        lanes[sample.pod if sample.region in sample.pod else f"{sample.region}/{sample.pod}"].append(
+            _seen(sample, origin)
+        )
+    _strips(canvas, "Pods", "readiness of the database pods", lanes)
 
 
-def _seen(sight: NodeSight, zero: float) -> Change:
-    if not sight.ready:
-        told = "no answer" if sight.ready is None else "not ready"
-        return sight.at - zero, NONE, f"{told}, {sight.role}" if sight.role else told
-    return sight.at - zero, LEADS if sight.role == "primary" else WELL, f"ready, {sight.role or 'role not told'}"
+def _seen(sample: NodeSight, origin: float) -> Change:
+    if not sample.ready:
+        text = "no response" if sample.ready is None else "not ready"
+        return sample.at - origin, NONE, f"{text}, {sample.role}" if sample.role else text
+    return sample.at - origin, LEADS if sample.role == "primary" else WELL, f"ready, {sample.role or 'role unknown'}"
 
 
 def _strips(canvas: Canvas, heading: str, remark: str, lanes: dict[str, list[Change]]) -> None:
-    """A strip for each lane, in the colour of the state that it was seen in last."""
+    """Draw one strip per lane, coloured by the most recent sample."""
     if not lanes:
         return
     canvas.heading(heading, remark)
@@ -171,36 +177,36 @@ def _strips(canvas: Canvas, heading: str, remark: str, lanes: dict[str, list[Cha
         canvas.name(name, canvas.y + STRIP - 1)
         changes.sort()
         ends = [*(later[0] for _, later in pairwise(changes)), canvas.last]
-        since, colour, told = changes[0]
+        since, colour, text = changes[0]
         for change, until in zip(changes, ends, strict=True):
-            if change[1:] != (colour, told):
-                canvas.span(since, change[0], canvas.y, STRIP, colour, f"{since:+.2f} s: {told}")
-                since, colour, told = change
+            if change[1:] != (colour, text):
+                canvas.span(since, change[0], canvas.y, STRIP, colour, f"{since:+.2f} s: {text}")
+                since, colour, text = change
             if until == canvas.last:
-                canvas.span(since, until, canvas.y, STRIP, colour, f"{since:+.2f} s: {told}")
+                canvas.span(since, until, canvas.y, STRIP, colour, f"{since:+.2f} s: {text}")
         canvas.y += STRIP + 4
 
 
-def _moments(canvas: Canvas, events: Sequence[Event], zero: float, top: float) -> None:
-    """Lines through all lanes, with names above; the time without the region is shaded."""
-    at = {event.moment: event.at - zero for event in events}
+def _moments(canvas: Canvas, events: Sequence[Event], origin: float, top: float) -> None:
+    """Draw the milestones, and shade the fault and recovery intervals."""
+    at = {event.milestone: event.at - origin for event in events}
     mark = canvas.mark()
     height = canvas.y - top
     healing = at.get(Moment.HEALING, canvas.last)
     canvas.span(at.get(Moment.BEGUN, 0.0), healing, top, height, AWAY)
     canvas.span(healing, at.get(Moment.WHOLE, canvas.last), top, height, RETURN)
     canvas.behind(mark)
-    taken = [0.0] * NAME_ROWS  # up to where the names in each row reach
-    for moment, name in SHOWN.items():
-        if moment not in at:
+    row_ends = [0.0] * NAME_ROWS  # the right edge of the last label in each row
+    for milestone, name in SHOWN.items():
+        if milestone not in at:
             continue
-        canvas.vertical(at[moment], top, canvas.y, FAINT, dashes="3 3")
-        text = f"{name} {at[moment]:.1f} s" if at[moment] else name
+        canvas.vertical(at[milestone], top, canvas.y, FAINT, dashes="3 3")
+        text = f"{name} {at[milestone]:.1f} s" if at[milestone] else name
         width = 5.8 * len(text)
-        x = min(canvas.x(at[moment]), WIDTH - RIGHT - width)
-        row = next((row for row, end in enumerate(taken) if end <= x), NAME_ROWS - 1)
+        x = min(canvas.x(at[milestone]), WIDTH - RIGHT - width)
+        row = next((row for row, end in enumerate(row_ends) if end <= x), NAME_ROWS - 1)
         canvas.label(text, x, top - 4 - 12 * row, size=10.5)
-        taken[row] = x + width + 6
+        row_ends[row] = x + width + 6
 
 
 def _remarks(canvas: Canvas, remarks: Sequence[str]) -> None:
@@ -215,12 +221,12 @@ def _legend(canvas: Canvas) -> None:
     for colour, text in (
         (OK, "acknowledged"),
         (DECLINED, "declined"),
-        (FAILED, "failed, certainly without effect"),
-        (UNKNOWN, "fate unknown"),
-        (WELL, "all there, ready"),
+        (FAILED, "failed"),
+        (UNKNOWN, "indeterminate"),
+        (WELL, "up, ready"),
         (LEADS, "ready, primary"),
-        (SOME, "some routes, no address"),
-        (NONE, "nothing there, not ready"),
+        (SOME, "routes missing, no A record"),
+        (NONE, "down, not ready"),
     ):
         canvas.swatch(x, y, colour)
         canvas.label(text, x + 14, y + 9, size=10.5)

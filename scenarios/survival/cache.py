@@ -1,4 +1,4 @@
-"""Outages at run time: each made once per run, by whichever check needs it first, and read by all others."""
+"""Run each outage once per test run and share its record between checks and pytest workers."""
 
 from __future__ import annotations
 
@@ -18,47 +18,47 @@ from storage.facts import GATHERING, OUTAGE_PREFIX, facts_file, read_facts, writ
 from storage.files import write_json
 
 ALL_WANTED = "all-outages.json"
-"""Among the facts of a run with `--outages all`, so that its recording is judged by all of them too."""
+"""A marker in the facts directory that makes a replay inherit `--outages all`."""
 
 HISTORIES = "histories"
-"""Folder of a run: what clients did, line by line, as it came about."""
+"""The subdirectory of a run that holds the operation histories and pod logs."""
 
 Campaign: TypeAlias = Callable[[Sequence[Experiment]], AbstractContextManager[Callable[[Experiment], Outage]]]
-"""What makes these experiments, one right after the other."""
+"""Opens a context for a series of experiments and yields the function that runs one."""
 
 
 class Experiments:
-    """The outages of a run, one JSON file each in its folder of facts.
+    """The outage records of a run, one file each.
 
-    When the first one is needed, all are made that this run needs: clients go on from one to the next. What could not
-    be made is not tried again: every check that needs it is inconclusive for the same reason. Where the environment was
-    not fit for an experiment, no further one is made: what it came to would be no outage's doing.
+    The first read runs all selected experiments, so that they share one workload. A failed experiment is not retried.
+    After a failed precondition the remaining experiments are skipped: their results could not be attributed to the
+    injected fault.
 
     Args:
-        folder: of the run's facts.
-        wanted: all that the run needs, in the order in which they are to be made.
-        campaign: what makes outages, one right after the other.
+        folder: the run's facts directory.
+        selected: the experiments that the run needs, in execution order.
+        open_runner: provides the function that runs them.
     """
 
-    def __init__(self, folder: Path, wanted: Sequence[Experiment], campaign: Campaign) -> None:
+    def __init__(self, folder: Path, selected: Sequence[Experiment], open_runner: Campaign) -> None:
         self._folder = folder
-        self._wanted = wanted
-        self._campaign = campaign
+        self._wanted = selected
+        self._campaign = open_runner
         self._unfit = folder / f"{OUTAGE_PREFIX}environment.failed"
         self._known: dict[str, Outage] = {}
 
     def file(self, experiment: Experiment) -> Path:
-        """Where an outage is kept."""
+        """Return the path of an experiment's record."""
         return facts_file(self._folder, OUTAGE_PREFIX + experiment.name)
 
     def read(self, experiment: Experiment) -> Outage:
-        """The outage, made first if it must be.
+        """Return an experiment's record, running the experiment if necessary.
 
         Raises:
-            RequirementInconclusive: it could not be made.
+            RequirementInconclusive: the experiment could not be run.
         """
         if experiment.name not in self._known:
-            # One at a time, whichever it is: the disruptive lease says so already, and this costs nothing.
+            # The disruptive lease already serializes experiments; this lock is a cheap safeguard.
             with FileLock(self._folder / f".{OUTAGE_PREFIX}experiments.lock"):
                 if not self.decided(experiment):
                     self._make(experiment)
@@ -69,28 +69,27 @@ class Experiments:
         return self._known[experiment.name]
 
     def decided(self, experiment: Experiment) -> bool:
-        """Whether the outage has been made, or it is known why it was not."""
+        """Return whether the experiment has a record or a recorded failure."""
         return any(path.exists() for path in (self.file(experiment), self._failure(experiment), self._unfit))
 
     def _failure(self, experiment: Experiment) -> Path:
         return self._folder / f"{OUTAGE_PREFIX}{experiment.name}.failed"
 
-    def _make(self, first: Experiment) -> None:
-        """Make that one and all others that the run needs and has not got yet."""
-        missing = [each for each in dict.fromkeys([*self._wanted, first]) if not self.decided(each)]
-        with self._campaign(missing) as conduct:
-            for experiment in missing:
-                at_work = self._folder / f"{OUTAGE_PREFIX}{experiment.name}{GATHERING}"
-                at_work.touch()
+    def _make(self, requested: Experiment) -> None:
+        pending = [candidate for candidate in dict.fromkeys([*self._wanted, requested]) if not self.decided(candidate)]
+        with self._campaign(pending) as run_experiment:
+            for experiment in pending:
+                marker = self._folder / f"{OUTAGE_PREFIX}{experiment.name}{GATHERING}"
+                marker.touch()
                 try:
-                    write_facts(self.file(experiment), conduct(experiment))
+                    write_facts(self.file(experiment), run_experiment(experiment))
                 except RequirementInconclusive as error:
                     write_json(self._failure(experiment), str(error))
                 except Exception as error:
-                    told = f"the outage {experiment.name} was not made: {str(error) or type(error).__name__}"
-                    unfit = isinstance(error, Unfit)
-                    write_json(self._unfit if unfit else self._failure(experiment), told)
-                    if unfit:
+                    message = f"the outage {experiment.name} could not be run: {str(error) or type(error).__name__}"
+                    fatal = isinstance(error, Unfit)
+                    write_json(self._unfit if fatal else self._failure(experiment), message)
+                    if fatal:
                         return
                 finally:
-                    at_work.unlink()
+                    marker.unlink()

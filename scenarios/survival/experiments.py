@@ -1,7 +1,6 @@
-"""Which outages are made, and which requirements each of them serves.
+"""Define the outage experiments of a run and map requirements to them.
 
-As few as the requirements allow: one outage is judged by many. The regions are lost one right after the other, so that
-each but the first is a second outage right after another.
+Requirements share outages to keep the disruption short. Regions fail back to back, which also tests repeated failover.
 """
 
 from __future__ import annotations
@@ -17,16 +16,16 @@ from analysis.facts import Gap, Outage
 
 
 class Victims(Enum):
-    """Who suffers an outage, where that depends on what the database does at the time."""
+    """The rule that selects an experiment's target regions at run time."""
 
     NAMED = "named"
     """The region that the experiment names."""
 
     PRIMARY = "primary"
-    """The region where writes are decided."""
+    """The region of the primary or of the workload's leaseholders."""
 
     OTHERS = "others"
-    """Two others: of three regions it survives alone, and must not go on."""
+    """Two non-primary regions. With three regions, this leaves the primary without a quorum."""
 
     ALL = "all"
     """Every region."""
@@ -34,13 +33,11 @@ class Victims(Enum):
 
 @dataclass(frozen=True)
 class Experiment:
-    """One outage that is to be made, once per run.
+    """An outage to inject once per run.
 
     Attributes:
-        name: unlike that of any other ("pods-us-east-1").
-        mode: what is done.
-        victims: to whom.
-        region: its name, where it is a certain one.
+        name: unique in the run, such as "pods-us-east-1".
+        region: the target, if `targets` is NAMED.
     """
 
     name: str
@@ -49,7 +46,7 @@ class Experiment:
     region: str = ""
 
     def regions(self, plan: Plan, primary: str) -> tuple[str, ...]:
-        """To whom it is done, when the primary is there; where nobody knows the primary, the first region counts."""
+        """Return the target regions. If `primary` is "", assume the first region of the plan."""
         names = tuple(region.name for region in plan.regions)
         primary = primary or names[0]
         return {
@@ -61,37 +58,31 @@ class Experiment:
 
 
 def programme(plan: Plan, modes: Iterable[OutageMode], *, everything: bool) -> tuple[Experiment, ...]:
-    """The experiments of a run, in the order in which they are made.
-
-    Args:
-        plan: the environment's.
-        modes: what can be done there.
-        everything: make all outages that can be made, not only those that requirements speak of.
-    """
-    each = [region.name for region in plan.regions]
-    wanted = [
+    """Return the experiments that `modes` supports, in execution order. `all_outages` adds the optional ones."""
+    regions = [region.name for region in plan.regions]
+    experiments = [
         Experiment("control-plane-primary", OutageMode.CONTROL_PLANE, Victims.PRIMARY),
         Experiment("routing-primary", OutageMode.ROUTING, Victims.PRIMARY),
-        *(Experiment(f"pods-{region}", OutageMode.PODS, region=region) for region in each),
+        *(Experiment(f"pods-{region}", OutageMode.PODS, region=region) for region in regions),
         Experiment("shutdown-primary", OutageMode.SHUTDOWN, Victims.PRIMARY),
         Experiment("isolation-primary", OutageMode.ISOLATION, Victims.PRIMARY),
         Experiment("two-regions", OutageMode.POWER, Victims.OTHERS),
         Experiment("pod-each", OutageMode.POD_EACH, Victims.ALL),
     ]
     if everything:
-        # Without power switches, too, a quorum can be lost; but nobody is served then, which not every run may cost.
-        wanted.append(Experiment("pods-two-regions", OutageMode.PODS, Victims.OTHERS))
-        wanted += (
+        # Tests quorum loss without power control. It is opt-in because it makes the database unavailable.
+        experiments.append(Experiment("pods-two-regions", OutageMode.PODS, Victims.OTHERS))
+        experiments += (
             Experiment(f"{mode.value}-{region}", mode, region=region)
             for mode in (OutageMode.ISOLATION, OutageMode.POWER, OutageMode.HANG, OutageMode.ONE_WAY)
-            for region in each
+            for region in regions
         )
-    possible = frozenset(modes)
-    return tuple(experiment for experiment in wanted if experiment.mode in possible)
+    supported = frozenset(modes)
+    return tuple(experiment for experiment in experiments if experiment.mode in supported)
 
 
 def serving(requirement: str, experiments: Iterable[Experiment]) -> tuple[Experiment, ...]:
-    """Those of the experiments that a requirement speaks of."""
+    """Return the experiments that a requirement's catalogue entry selects."""
     entry = load_catalogue().get(requirement)
     modes = set(map(OutageMode, entry.outages))
     if not modes:
@@ -103,8 +94,8 @@ def serving(requirement: str, experiments: Iterable[Experiment]) -> tuple[Experi
     )
 
 
-def unmade(experiment: Experiment, plan: Plan, version: str, why: str) -> Outage:
-    """An outage of which nothing is known but why: it takes nothing from what the others have shown."""
+def unmade(experiment: Experiment, plan: Plan, version: str, reason: str) -> Outage:
+    """Return a record with only a gap for an experiment that failed, so that the others can still be judged."""
     assert plan.database is not None
     return Outage(
         name=experiment.name,
@@ -118,5 +109,5 @@ def unmade(experiment: Experiment, plan: Plan, version: str, why: str) -> Outage
         events=(),
         operations=(),
         finals=(),
-        gaps=(Gap("", f"the outage {experiment.name}", why),),
+        gaps=(Gap("", f"the outage {experiment.name}", reason),),
     )

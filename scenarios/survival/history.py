@@ -1,7 +1,7 @@
-"""The history of one experiment while it comes about: on disk before anything is sent, and known to whoever waits.
+"""Record the operation history of an experiment in memory and in a write-ahead JSON Lines file.
 
-The file has a line when an operation is sent, and another when its client has let go of it. Whoever reads the file of
-a runner that died knows all that may have taken effect: what has no second line is unknown.
+An operation has one line for its invocation and one for its completion. If the runner crashes, operations without a
+completion are indeterminate.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ if TYPE_CHECKING:
     from probes.database.interface import Answer
 
 LOOK_AGAIN_S = 0.2
-"""How often a condition is looked at when no operation ends: silence is news, too."""
+"""The polling interval when no operation completes: a condition may depend on elapsed time alone."""
 
 
 class History:
-    """Operations of all clients of an experiment. Safe to use from many threads."""
+    """The thread-safe history of all clients in an experiment."""
 
     def __init__(self, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -37,120 +37,107 @@ class History:
         self._operations: list[Operation] = []
         self._number = 0
 
-    # --- for clients --------------------------------------------------------------------------------------------------
-
     def invoke(
-        self, client: int, region: str, act: Act, key: str, value: Callable[[int], tuple[int, ...]]
+        self, client: int, region: str, op_type: Act, key: str, value: Callable[[int], tuple[int, ...]]
     ) -> Operation:
-        """Write down that an operation is about to be sent; it is unknown until `complete` says otherwise.
-
-        Args:
-            client: who sends it.
-            region: where the client is.
-            act: what it does.
-            key: to what.
-            value: what is asked, made of the operation's number, which is like that of no other.
-        """
+        """Record an invocation before it is sent. `value` builds the arguments from the unique operation number."""
         with self._changed:
             self._number += 1
             number, now = self._number, time.monotonic()
-            sent = Operation(number, client, region, act, key, value(number), (), now, now, Result.UNKNOWN)
-            self._write(sent=number, client=client, region=region, act=act, key=key, value=sent.value, at=now)
-        return sent
+            invocation = Operation(number, client, region, op_type, key, value(number), (), now, now, Result.UNKNOWN)
+            self._write(
+                sent=number, client=client, region=region, op_type=op_type, key=key, value=invocation.value, at=now
+            )
+        return invocation
 
-    def complete(self, sent: Operation, answer: Answer) -> Operation:
-        """Write down what came of it."""
+    def complete(self, invocation: Operation, answer: Answer) -> Operation:
+        """Record a completion and return the completed operation."""
         with self._changed:
-            done = replace(
-                sent,
+            completion = replace(
+                invocation,
                 completed=time.monotonic(),
-                answer=answer.answer,
+                output=answer.answer,
                 result=answer.result,
                 code=answer.code,
                 message=answer.message,
                 node=answer.node,
             )
-            outcome = {name: getattr(done, name) for name in OUTCOME}
-            self._write(done=done.number, at=done.completed, **outcome)
-            self._operations.append(done)
+            outcome = {name: getattr(completion, name) for name in OUTCOME}
+            self._write(done=completion.number, at=completion.completed, **outcome)
+            self._operations.append(completion)
             self._changed.notify_all()
-        return done
+        return completion
 
     def close(self) -> None:
         """Close the file."""
         os.close(self._file)
 
     def _write(self, **line: Any) -> None:
-        # One write for each line: then it is in the kernel's hands, whatever becomes of this process.
+        # One unbuffered write per line, so that the line survives a crash of this process.
         os.write(self._file, json.dumps(line, separators=(",", ":")).encode() + b"\n")
 
-    # --- for whoever waits --------------------------------------------------------------------------------------------
-
     def operations(self) -> tuple[Operation, ...]:
-        """All that have ended, in the order of invocation."""
+        """Return the completed operations in order of invocation."""
         with self._changed:
             return tuple(sorted(self._operations, key=lambda operation: operation.number))
 
     def served(self, regions: Collection[str], since: float) -> int:
-        """How many operations have succeeded since then for clients of each of those regions: of reads and of writes.
-
-        The least of these counts; only operations that were sent since then are counted.
-        """
-        found = Counter(
-            (operation.region, operation.act in READS)
+        """Count successful reads and writes invoked since `since` in each region, and return the lowest count."""
+        counts = Counter(
+            (operation.region, operation.op_type in READS)
             for operation in self._succeeded(regions)
             if operation.invoked >= since
         )
-        return min((found[region, reads] for region in regions for reads in (True, False)), default=0)
+        return min((counts[region, reads] for region in regions for reads in (True, False)), default=0)
 
     def tried(self, regions: Collection[str], since: float) -> int:
-        """How many writes clients of each of those regions have sent since then and let go of; the least count."""
+        """Count completed writes invoked since `since` in each region, and return the lowest count."""
         with self._changed:
-            found = Counter(each.region for each in self._operations if each.act not in READS and each.invoked >= since)
-        return min((found[region] for region in regions), default=0)
+            counts = Counter(op.region for op in self._operations if op.op_type not in READS and op.invoked >= since)
+        return min((counts[region] for region in regions), default=0)
 
     def quiet(self, regions: Collection[str], since: float) -> float:
-        """For how long no write from those regions has been acknowledged (s), at most since then."""
-        ends = [each.completed for each in self._succeeded(regions) if each.act not in READS]
-        return time.monotonic() - max(since, *ends)
+        """Return the seconds since the last acknowledged write in `regions`, or since `since` if that is later."""
+        ack_times = [op.completed for op in self._succeeded(regions) if op.op_type not in READS]
+        return time.monotonic() - max(since, *ack_times)
 
     def wait(self, until: Callable[[], bool], within: timedelta) -> bool:
-        """Wait until that holds; it is asked whenever an operation has ended. False when time is over."""
-        end = time.monotonic() + within.total_seconds()
+        """Wait for a condition, evaluating it after every completion; return False on timeout."""
+        deadline = time.monotonic() + within.total_seconds()
         while not until():
-            left = end - time.monotonic()
-            if left <= 0:
+            remaining = deadline - time.monotonic()
+            if remaining <= 0:
                 return False
             with self._changed:
-                self._changed.wait(min(left, LOOK_AGAIN_S))
+                self._changed.wait(min(remaining, LOOK_AGAIN_S))
         return True
 
     def _succeeded(self, regions: Collection[str]) -> list[Operation]:
         with self._changed:
-            return [each for each in self._operations if each.result is Result.OK and each.region in regions]
+            return [op for op in self._operations if op.result is Result.OK and op.region in regions]
 
 
-OUTCOME = ("result", "answer", "code", "message", "node")
-"""Fields of an operation that are known once it has ended."""
+OUTCOME = ("result", "output", "code", "message", "node")
+"""The fields of an operation that its completion sets."""
 
 
 def read_history(path: Path) -> tuple[Operation, ...]:
-    """The operations in the file of an experiment that may have been cut short, in the order of invocation."""
+    """Parse a possibly truncated history file into operations, in order of invocation."""
     operations: dict[int, Operation] = {}
     last = 0.0
     for text in path.read_text(encoding="utf-8").splitlines():
         line: dict[str, Any] = {}
-        with suppress(ValueError):  # the last line of a machine that lost its power
+        with suppress(ValueError):  # a power loss can truncate the last line
             line = json.loads(text)
         last = line.get("at", last)
         if number := line.get("sent"):
-            asked = (number, line["client"], line["region"], Act(line["act"]), line["key"], tuple(line["value"]))
-            operations[number] = Operation(*asked, (), last, float("inf"), Result.UNKNOWN, message=CUT_SHORT)
+            fields = (number, line["client"], line["region"], Act(line["op_type"]), line["key"], tuple(line["value"]))
+            operations[number] = Operation(*fields, (), last, float("inf"), Result.UNKNOWN, message=CUT_SHORT)
         elif number := line.get("done"):
             outcome = {name: line[name] for name in OUTCOME}
-            outcome |= {"result": Result(line["result"]), "answer": tuple(line["answer"])}
+            outcome |= {"result": Result(line["result"]), "output": tuple(line["output"])}
             operations[number] = replace(operations[number], completed=last, **outcome)
-    return tuple(replace(each, completed=min(each.completed, last)) for each in operations.values())
+    return tuple(replace(op, completed=min(op.completed, last)) for op in operations.values())
 
 
-CUT_SHORT = "the history ends before the operation did"
+CUT_SHORT = "no completion recorded"

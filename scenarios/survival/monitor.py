@@ -1,4 +1,4 @@
-"""What is seen of the network and of the database's pods during an outage, from every region and on one clock."""
+"""Sample TCP connectivity, routes, DNS and database pod readiness from every region during an outage."""
 
 from __future__ import annotations
 
@@ -26,56 +26,56 @@ if TYPE_CHECKING:
 KNOCK_EVERY = timedelta(milliseconds=250)
 KNOCK_TIMEOUT = timedelta(seconds=1)
 NAMES_EACH = 4
-"""In every so many-th round DNS is asked, too: once a second, while everybody answers."""
+"""DNS is queried in every n-th probe round: once per second unless probes time out."""
 
 SIGHT_EVERY = timedelta(seconds=1)
 ROUTES_EVERY = timedelta(seconds=2)
 TRY_AGAIN = timedelta(seconds=1)
 LOG_LINES = 10_000
-"""Clients that are turned away make a database say a lot."""
+"""Large, because rejected connections flood the database log."""
 
 LONGEST = timedelta(minutes=20)
-"""Who is forgotten does not knock for ever."""
+"""Stops an orphaned agent."""
 
 
 @dataclass(frozen=True)
 class Seen:
-    """What was seen; the lists grow while somebody looks, and what could not be seen is told in the end."""
+    """The samples of one outage. The lists grow while the monitor runs; gaps and remarks are added when it stops."""
 
     paths: list[PathSample] = field(default_factory=list)
     routes: list[RouteSample] = field(default_factory=list)
     names: list[NameSample] = field(default_factory=list)
-    sights: list[NodeSight] = field(default_factory=list)
+    readiness: list[NodeSight] = field(default_factory=list)
     gaps: list[Gap] = field(default_factory=list)
     remarks: list[str] = field(default_factory=list)
 
     def nothing_of(self, region: str, part: str) -> bool:
-        """Whether that part, named like the field, holds nothing that was seen from that region."""
+        """Return whether the field named `part` has no sample from `region`."""
         if part == "paths":
             return all(sample.source != region for sample in self.paths)
-        return all(each.region != region for each in (self.routes if part == "routes" else self.sights))
+        return all(item.region != region for item in (self.routes if part == "routes" else self.readiness))
 
 
 class Lookout(Protocol):
-    """Looks at an environment while clients work in it."""
+    """Observes the environment during an experiment."""
 
     def start(self) -> Seen:
-        """Begin to look; what is seen is put there as it comes."""
+        """Start sampling into the returned object."""
 
     def stop(self) -> None:
-        """Leave off. Safe to call twice."""
+        """Stop sampling. Idempotent."""
 
     def pods(self) -> tuple[DatabasePod, ...]:
-        """The database's pods now. Raises ProbeError."""
+        """List the database pods. Raises ProbeError."""
 
     def logs(self) -> Mapping[str, str | ProbeError]:
-        """What they, and the pods that they depend on, have said last, by "REGION.POD"; or why nobody knows it."""
+        """Return the log tail, or the error, of each database pod and dependency, keyed by "REGION.POD"."""
 
 
 class ProbeLookout:
-    """Looks through probe pods: one of each region knocks at the others and asks DNS, one on the host reads routes.
+    """Monitors each region from one probe pod (TCP, DNS) and one host-network probe pod (routes).
 
-    Nothing that it cannot see stops an experiment.
+    Sampling errors never abort an experiment.
     """
 
     def __init__(self, mesh: Mesh, probe_set: ProbeSet, database: Database) -> None:
@@ -94,13 +94,13 @@ class ProbeLookout:
         self._hosts = {pod.region: pod for pod in reversed(hosts)}
 
     def start(self) -> Seen:
-        """See `Lookout.start`."""
+        """See `OutageMonitor.start`."""
         self._over.clear()
         self._seen = Seen()
         tasks: list[tuple[str, tuple[str, ...], Callable[[str], None]]] = [
             *((region, ("paths", "names"), self._watch) for region in self._pods),
             *((region, ("routes",), self._repeat(self._look_at_routes, ROUTES_EVERY)) for region in self._hosts),
-            *((region, ("sights",), self._repeat(self._look_at_pods, SIGHT_EVERY)) for region in self._pods),
+            *((region, ("readiness",), self._repeat(self._look_at_pods, SIGHT_EVERY)) for region in self._pods),
         ]
         self._threads = [threading.Thread(target=self._keep, args=task, daemon=True) for task in tasks]
         for thread in self._threads:
@@ -108,27 +108,27 @@ class ProbeLookout:
         return self._seen
 
     def stop(self) -> None:
-        """See `Lookout.stop`."""
+        """See `OutageMonitor.stop`."""
         self._over.set()
         for thread in self._threads:
             thread.join()
 
     def pods(self) -> tuple[DatabasePod, ...]:
-        """See `Lookout.pods`."""
+        """See `OutageMonitor.pods`."""
         from kube.errors import ProbeError
         from probes.observers.formation.workloads import read_pods
 
         database = self._mesh.fleet.plan.database
-        assert database is not None, "the environment has a database, or nobody loses it"
-        found: list[DatabasePod] = []
+        assert database is not None, "outages require a database section"
+        all_pods: list[DatabasePod] = []
         for _, pods in self._mesh.each_region(lambda cluster: read_pods(cluster, database)):
             if isinstance(pods, ProbeError):
                 raise pods
-            found += pods
-        return tuple(found)
+            all_pods += pods
+        return tuple(all_pods)
 
     def logs(self) -> Mapping[str, str | ProbeError]:
-        """See `Lookout.logs`."""
+        """See `OutageMonitor.logs`."""
         from kube.errors import ProbeError
         from probes.observers.formation.members import is_member
         from probes.observers.formation.workloads import database_container
@@ -138,7 +138,7 @@ class ProbeLookout:
         needed = {flow.target for flow in policy.allow if flow.source == DATABASE}
         labels = {(role.key, role.value) for role in policy.roles if role.name in needed}
 
-        def concerned(cluster: Cluster) -> list[KubeObject]:
+        def list_pods(cluster: Cluster) -> list[KubeObject]:
             pods = cluster.items(f"/api/v1/namespaces/{database.namespace(cluster.region)}/pods")
             return [
                 pod
@@ -146,51 +146,50 @@ class ProbeLookout:
                 if is_member(pod, database, cluster.region) or labels & (pod["metadata"].get("labels") or {}).items()
             ]
 
-        def log(cluster: Cluster, found: tuple[str, KubeObject]) -> str:
-            metadata, containers = found[1]["metadata"], found[1]["spec"]["containers"]
+        def log(cluster: Cluster, target: tuple[str, KubeObject]) -> str:
+            metadata, containers = target[1]["metadata"], target[1]["spec"]["containers"]
             path = f"/api/v1/namespaces/{metadata['namespace']}/pods/{metadata['name']}/log"
             return cluster.text(
                 path, container=database_container(containers, database.service)["name"], tailLines=str(LOG_LINES)
             )
 
-        told: dict[str, str | ProbeError] = {}
-        every: list[tuple[str, KubeObject]] = []
-        for region, pods in self._mesh.each_region(concerned):
+        tails: dict[str, str | ProbeError] = {}
+        targets: list[tuple[str, KubeObject]] = []
+        for region, pods in self._mesh.each_region(list_pods):
             if isinstance(pods, ProbeError):
-                told[region] = pods
+                tails[region] = pods
             else:
-                every += ((region, pod) for pod in pods)
-        for (region, pod), said in self._mesh.each(every, lambda each: each[0], log):
-            told[f"{region}.{pod['metadata']['name']}"] = said
-        return told
+                targets += ((region, pod) for pod in pods)
+        for (region, pod), tail in self._mesh.each(targets, lambda item: item[0], log):
+            tails[f"{region}.{pod['metadata']['name']}"] = tail
+        return tails
 
-    def _keep(self, region: str, parts: tuple[str, ...], look: Callable[[str], None]) -> None:
-        """Look until it is over, whatever goes wrong meanwhile; then tell what went wrong first."""
+    def _keep(self, region: str, parts: tuple[str, ...], sample: Callable[[str], None]) -> None:
+        """Sample until stopped. Report the first error as a gap if there are no samples, otherwise as a remark."""
         from kube.errors import ProbeError
         from probes.database.interface import DatabaseError
 
         errors: list[str] = []
         while not self._over.is_set():
             try:
-                look(region)
+                sample(region)
             except (ProbeError, DatabaseError) as error:
                 errors.append(str(error))
                 self._over.wait(TRY_AGAIN.total_seconds())
         if errors and self._seen.nothing_of(region, parts[0]):
             self._seen.gaps.append(Gap(region, f"{listed(parts)} during the outage", errors[0], parts))
         elif errors:
-            vain = f"{count(len(errors), 'look')} at {listed(parts)}"
-            self._seen.remarks.append(f"{region}: {vain} came to nothing: {errors[0]}")
+            self._seen.remarks.append(f"{region}: {count(len(errors), 'poll')} of {listed(parts)} failed: {errors[0]}")
 
-    def _repeat(self, look: Callable[[str], None], every: timedelta) -> Callable[[str], None]:
-        def again(region: str) -> None:
-            look(region)
-            self._over.wait(every.total_seconds())
+    def _repeat(self, sample: Callable[[str], None], interval: timedelta) -> Callable[[str], None]:
+        def sample_and_wait(region: str) -> None:
+            sample(region)
+            self._over.wait(interval.total_seconds())
 
-        return again
+        return sample_and_wait
 
     def _look_at_pods(self, region: str) -> None:
-        self._seen.sights.extend(self._database.sight(region))
+        self._seen.readiness.extend(self._database.sight(region))
 
     def _look_at_routes(self, region: str) -> None:
         from probes.observers.cilium.forwarding import tunnelled_prefixes
@@ -201,10 +200,12 @@ class ProbeLookout:
         at = time.monotonic()
         prefixes = read(self._mesh.cluster(region), self._hosts[region], plan)
 
-        def of(remote: RegionPlan) -> int:
+        def count_routes(remote: RegionPlan) -> int:
             return sum(prefix.subnet_of(remote.pod_cidr) for prefix in prefixes)
 
-        self._seen.routes.extend(RouteSample(at, region, remote.name, of(remote)) for remote in plan.others(region))
+        self._seen.routes.extend(
+            RouteSample(at, region, remote.name, count_routes(remote)) for remote in plan.others(region)
+        )
 
     def _watch(self, region: str) -> None:
         from probes.observers.dns.service import DNS_PORT
@@ -222,59 +223,60 @@ class ProbeLookout:
             "names": [(server, DNS_PORT, name) for name in names.values()],
             "dns_every": NAMES_EACH,
         }
-        rounds = Rounds(region, [pod.region for pod in targets], list(names), self._over, self._seen)
-        run_agent(self._mesh.cluster(region), pod.namespace, pod.name, [operation], within=LONGEST, hear=rounds)
+        parser = Rounds(region, [pod.region for pod in targets], list(names), self._over, self._seen)
+        run_agent(self._mesh.cluster(region), pod.namespace, pod.name, [operation], within=LONGEST, hear=parser)
 
 
 class Rounds:
-    """Hears the rounds of an agent that watches, puts them on the runner's clock, and tells it when it is over.
+    """Parses the output of the agent's `watch` operation into samples on the runner's clock.
 
     Args:
-        region: where the agent is.
-        targets: the regions that it knocks at, in its order.
-        names: the regions that it asks DNS about, likewise.
-        over: set when it is over.
-        seen: where all that it tells belongs.
+        region: the agent's region.
+        targets: the regions of the TCP targets, in request order.
+        names: the regions of the DNS names, in request order.
+        stopped: set to stop the agent.
+        samples: receives the results.
     """
 
     def __init__(
-        self, region: str, targets: Sequence[str], names: Sequence[str], over: threading.Event, seen: Seen
+        self, region: str, targets: Sequence[str], names: Sequence[str], stopped: threading.Event, samples: Seen
     ) -> None:
         self._region = region
         self._targets = targets
         self._names = names
-        self._over = over
-        self._seen = seen
+        self._over = stopped
+        self._seen = samples
         self._rest = b""
         self._ahead = float("inf")
         self._round = 0
         self._ended = False
 
-    def __call__(self, said: bytes) -> bytes:
-        """Hear a piece of what the agent says; "" for going on."""
+    def __call__(self, chunk: bytes) -> bytes:
+        """Consume a chunk of the agent's stdout and return the bytes to write to its stdin."""
         from probes.runtime.agent_client import ROUND_MARK
 
-        *lines, self._rest = (self._rest + said).split(b"\n")
+        *lines, self._rest = (self._rest + chunk).split(b"\n")
         for line in lines:
-            _cut_short, mark, told = line.rpartition(ROUND_MARK)
+            _truncated, mark, payload = line.rpartition(ROUND_MARK)
             if mark:
-                self._add(*json.loads(told))
+                self._add(*json.loads(payload))
         if self._ended or not self._over.is_set():
             return b""
         self._ended = True
         return b"enough\n"
 
-    def _add(self, number: int, began: float, told: float, answered: list[bool], answers: list[str]) -> None:
+    def _add(self, number: int, started_at: float, sent_at: float, connected: list[bool], responses: list[str]) -> None:
         if number <= self._round:
-            self._ended = False  # another agent: the stream of the first one broke, and nobody told this one
+            self._ended = False  # a new agent replaced a broken stream and needs its own stop line
         self._round = number
-        # Nothing is heard before it is told: the quickest message says by how much the clocks differ, at most.
-        self._ahead = min(self._ahead, time.monotonic() - told)
-        at = began + self._ahead
+        # The message with the lowest latency gives the tightest upper bound on the clock offset.
+        self._ahead = min(self._ahead, time.monotonic() - sent_at)
+        at = started_at + self._ahead
         self._seen.paths.extend(
-            PathSample(at, self._region, target, seen) for target, seen in zip(self._targets, answered, strict=True)
+            PathSample(at, self._region, target, success)
+            for target, success in zip(self._targets, connected, strict=True)
         )
-        for remote, answer in zip(self._names, answers, strict=False):  # names are not asked for in every round
-            code, _, records = answer.partition(" ")
-            addresses = sum(record[0].isdigit() for record in records.split())  # else a remark of the agent
+        for remote, response in zip(self._names, responses, strict=False):  # not every round queries DNS
+            code, _, records = response.partition(" ")
+            addresses = sum(record[0].isdigit() for record in records.split())  # skips the agent's annotations
             self._seen.names.append(NameSample(at, self._region, remote, code, addresses))

@@ -1,4 +1,4 @@
-"""One experiment from beginning to end: a region is lost while clients work, returns, and everything is read."""
+"""Run outage experiments: reach steady state, inject the fault, heal it, await recovery and take final reads."""
 
 from __future__ import annotations
 
@@ -35,28 +35,28 @@ if TYPE_CHECKING:
     from scenarios.survival.monitor import Lookout, Seen
 
 UNTOUCHED = frozenset({OutageMode.CONTROL_PLANE, OutageMode.ROUTING, OutageMode.SHUTDOWN})
-"""Modes that take no region's data path away: everybody must go on being served."""
+"""The modes in which no region loses its data plane, so all clients must keep working."""
 
 _FRESH_STARTS = 3
-"""How often at most service is watched from the beginning, where it pauses before anything was done."""
+"""The limit on attempts to record a baseline without a stall."""
 
 FALLING_BACK = frozenset({OutageMode.PODS, OutageMode.POD_EACH}) | UNTOUCHED
-"""Modes in which the network of the lost region is well, so that its clients can use the others' pods by name."""
+"""The modes that leave the target's network intact, so that its clients can fail over to remote pods."""
 
 
 @dataclass(frozen=True)
 class Timing:
-    """For how long things are watched at least; how long they may take is in the plan's budgets.
+    """Minimum observation times and sample sizes. The upper limits are the plan's budgets.
 
     Attributes:
-        steady: of service, before anything is done.
-        calm: the same, where service must not even pause then: what is usual must be known better.
-        watched: while something is away that nobody should miss.
-        quiet: without any acknowledgement, until it is believed that service has stopped.
-        linger: after a budget is over, so that a verdict can say how late it was.
-        enough: so many reads and so many writes are seen to succeed in each region, in each phase.
-        returned: so many of both are seen to succeed in each region once the database is whole again.
-        tries: so many writes are seen to fail in each region that must not accept any.
+        steady: the length of the baseline.
+        steady_hitless: the length of the baseline for faults that must cause no stall.
+        min_fault: the duration of such a fault.
+        quiet: the time without an acknowledged write after which writes count as stopped.
+        overrun: the observation time past a budget, so that a verdict can report the excess.
+        min_acks: the successful reads, and writes, required per region and phase.
+        min_recovered_acks: the same, after full replication is restored.
+        tries: the write attempts required in each region without a quorum.
     """
 
     steady: timedelta = timedelta(seconds=1)
@@ -71,11 +71,11 @@ class Timing:
 
 @dataclass(frozen=True)
 class Stage:
-    """What an experiment needs of its environment.
+    """The dependencies and settings of an experiment.
 
     Attributes:
-        version: of the database, for the report.
-        folder: where histories are kept, NAME.jsonl each.
+        version: the database version, for the report.
+        folder: the directory for histories (NAME.jsonl) and pod logs.
     """
 
     plan: Plan
@@ -88,20 +88,15 @@ class Stage:
     timing: Timing = field(default_factory=Timing)
 
 
-class Unfit(Exception):  # noqa: N818 - it says what the environment is
-    """The environment is not as it must be before something is taken away from it; nothing was."""
+class Unfit(Exception):  # noqa: N818
+    """The database is unhealthy before an experiment. No fault was injected."""
 
 
 class Campaign:
-    """Outages one right after the other, with the same clients at work in all of them.
+    """Runs any of the given experiments back to back under one shared workload."""
 
-    Args:
-        stage: what is needed of the environment.
-        experiments: all that may be conducted.
-    """
-
-    def __init__(self, stage: Stage, experiments: Iterable[Experiment]) -> None:
-        self._stage = stage
+    def __init__(self, context: Stage, experiments: Iterable[Experiment]) -> None:
+        self._stage = context
         self._keys = {experiment: Keys.of(experiment.name) for experiment in experiments}
         self._worked_on: list[Keys] = []
         self._workload: Workload | None = None
@@ -109,11 +104,11 @@ class Campaign:
         self._was_whole = True
 
     def __enter__(self) -> Campaign:
-        """Nothing happens before there is something to conduct."""
+        """Return the runner. The workload starts with the first experiment."""
         return self
 
     def __exit__(self, *_: object) -> None:
-        """No client is left behind, nor what they worked on; a database that is not whole would not let go of it."""
+        """Stop the clients and drop their data, unless the database has not recovered and could not drop it."""
         from kube.errors import ProbeError
         from probes.database.interface import DatabaseError
 
@@ -124,13 +119,13 @@ class Campaign:
                     self._stage.database.clear()
 
     def conduct(self, experiment: Experiment) -> Outage:
-        """Make the outage, heal it whatever happens, and tell all that was seen.
+        """Run an experiment and return its record. The fault is healed even after an error.
 
         Raises:
-            Unfit: the database was not whole, or did not serve, before anything was done.
-            DatabaseError: the workload's tables could not be made.
-            OutageError: the outage could not be made or healed.
-            ProbeError: the database's pods could not be listed.
+            PreconditionError: the database was under-replicated or unavailable before the fault.
+            DatabaseError: the workload's tables could not be created.
+            OutageError: the fault could not be injected or healed.
+            ProbeError: the database pods could not be listed.
         """
         try:
             outage = self._conduct(experiment)
@@ -140,39 +135,39 @@ class Campaign:
         return outage
 
     def _conduct(self, experiment: Experiment) -> Outage:
-        stage, database = self._stage, self._stage.database
-        # What has not become whole in its time after one outage has had it.
+        context, database = self._stage, self._stage.database
+        # Do not wait again for a database that has already exceeded its rejoin budget.
         _wait_until_fit(database, database.limits.settle if self._was_whole else timedelta(0))
         if self._workload is None:
             self._remark = database.prepare([key for keys in self._keys.values() for key in keys.all])
-            names = [region.name for region in stage.plan.regions]
-            self._workload = Workload(partial(_connect, database), names, database.limits.give_up, stage.pace)
+            names = [region.name for region in context.plan.regions]
+            self._workload = Workload(partial(_connect, database), names, database.limits.give_up, context.pace)
         remarks = [self._remark] if self._remark else []
         keys = self._keys[experiment]
-        outage = _Conduct(experiment, keys, stage, self._workload, remarks, tuple(self._worked_on)).run()
+        outage = _Conduct(experiment, keys, context, self._workload, remarks, tuple(self._worked_on)).run()
         self._worked_on.append(keys)
-        if not overdue(stage.plan, outage):
+        if not overdue(context.plan, outage):
             return outage
-        return replace(outage, remarks=(*outage.remarks, *keep_logs(stage, experiment.name)))
+        return replace(outage, remarks=(*outage.remarks, *keep_logs(context, experiment.name)))
 
 
 class _Conduct:
-    """One experiment while it goes on; `earlier` is what clients worked on in those before it."""
+    """The state of one running experiment. `earlier` holds the keys of the preceding experiments."""
 
     def __init__(
         self,
         experiment: Experiment,
         keys: Keys,
-        stage: Stage,
+        context: Stage,
         workload: Workload,
         remarks: Iterable[str],
         earlier: Sequence[Keys],
     ) -> None:
         self._experiment = experiment
         self._keys = keys
-        self._stage = stage
+        self._stage = context
         self._workload = workload
-        self._names = tuple(region.name for region in stage.plan.regions)
+        self._names = tuple(region.name for region in context.plan.regions)
         self._events: list[Event] = []
         self._gaps: list[Gap] = []
         self._remarks = list(remarks)
@@ -181,61 +176,59 @@ class _Conduct:
         self._ends: tuple[PodEnd, ...] = ()
 
     def run(self) -> Outage:
-        stage, experiment = self._stage, self._experiment
-        began, wall = time.monotonic(), time.time()
+        context, experiment = self._stage, self._experiment
+        started, wall = time.monotonic(), time.time()
         with self._at_work() as history:
-            seen = stage.lookout.start()
+            samples = context.lookout.start()
             self._read(history, self._names[:1], self._keys.openings)
             self._workload.work_on(self._keys, history)
             self._wait_until_calm(history)
-            before, primary = stage.lookout.pods(), stage.database.primary_region()
-            victims = experiment.regions(stage.plan, primary)
-            history.wait(lambda: all(ready(seen, region) for region in victims), stage.timing.watched)
-            self._lose(history, seen, victims)
+            before, primary = context.lookout.pods(), context.database.primary_region()
+            targets = experiment.regions(context.plan, primary)
+            history.wait(lambda: all(ready(samples, region) for region in targets), context.timing.watched)
+            self._lose(history, samples, targets)
             self._wait_until_whole(history)
             self._workload.rest()
             self._mark(Moment.ENDED)
             operations = history.operations()
-            # In two rounds, so that a region which answers differently is told from one that was asked earlier.
+            # Two rounds distinguish divergent regions from a late commit between two reads.
             finals = self._read(history, self._names, self._keys.finals)
-            read = [region for region in self._names if any(final.region == region for final in finals)]
-            finals += self._read(history, read, self._keys.finals)
-            # What survived its own outage must have survived this one.
+            readable = [region for region in self._names if any(final.region == region for final in finals)]
+            finals += self._read(history, readable, self._keys.finals)
+            # Writes from earlier outages must survive this one too.
             ledgers = [(Act.READ_LEDGER, keys.ledger) for keys in self._earlier]
-            rereads = self._read(history, read, ledgers) if ledgers else []
-        after = stage.lookout.pods()
+            rereads = self._read(history, readable, ledgers) if ledgers else []
+        after = context.lookout.pods()
         return Outage(
             experiment.name,
-            stage.database.engine,
-            stage.version,
+            context.database.engine,
+            context.version,
             experiment.mode,
-            victims,
+            targets,
             primary,
-            began,
+            started,
             wall,
             tuple(self._events),
             operations,
             tuple(finals),
             tuple(rereads),
-            tuple(seen.paths),
-            tuple(seen.routes),
-            tuple(seen.names),
-            tuple(seen.sights),
+            tuple(samples.paths),
+            tuple(samples.routes),
+            tuple(samples.names),
+            tuple(samples.readiness),
             before,
             after,
             self._ends,
-            round(time.monotonic() - began, 3),
-            (*self._remarks, *seen.remarks),
-            (*seen.gaps, *self._gaps),
+            round(time.monotonic() - started, 3),
+            (*self._remarks, *samples.remarks),
+            (*samples.gaps, *self._gaps),
         )
 
-    # --- before -------------------------------------------------------------------------------------------------------
-
     def _wait_until_calm(self, history: History) -> None:
-        """Clients of every region are served, and the database lacks nothing.
+        """Record a baseline in which all regions are available and the database is fully replicated.
 
-        The primary may have moved meanwhile: an earlier check has left the database something to recover from, or the
-        machine is tired. Where service must not even pause, what was seen until then is no measure: all begins anew.
+        An earlier check or an overloaded host can cause a failover during the baseline. That would invalidate a stall
+        measurement, so the baseline is then repeated.
         """
         database = self._stage.database
         for _ in range(_FRESH_STARTS):
@@ -246,7 +239,6 @@ class _Conduct:
         self._events.append(Event(Moment.STEADY, since))
 
     def _paused(self, history: History, since: float) -> bool:
-        """Whether clients of any region have waited too long for an answer since then."""
         now, limit = time.monotonic(), self._stage.plan.budgets.stall.total_seconds()
         operations = history.operations()
         return any(
@@ -256,125 +248,118 @@ class _Conduct:
         )
 
     def _wait_until_steady(self, history: History) -> float:
-        """Clients of every region have been served for a while; since when (s, monotonic)."""
+        """Wait for steady service in every region and return its start time (s, monotonic)."""
         timing = self._stage.timing
-        lasting = timing.calm if self._experiment.mode in UNTOUCHED else timing.steady
-        within = self._stage.database.limits.failover + lasting
+        duration = timing.calm if self._experiment.mode in UNTOUCHED else timing.steady
+        within = self._stage.database.limits.failover + duration
         since = time.monotonic()
         if history.wait(lambda: history.served(self._names, since) > 0, within):
             since = time.monotonic()
 
             def steady() -> bool:
-                lasted = time.monotonic() - since >= lasting.total_seconds()
+                lasted = time.monotonic() - since >= duration.total_seconds()
                 return lasted and history.served(self._names, since) >= timing.enough
 
             if history.wait(steady, within):
                 return since
-        unserved = [name for name in self._names if history.served([name], since) < timing.enough]
+        unavailable = [name for name in self._names if history.served([name], since) < timing.enough]
         raise Unfit(
-            f"clients of {listed(unserved)} were not served steadily before anything was done, "
-            f"within {within.total_seconds():g} s"
+            f"clients in {listed(unavailable)} reached no steady state within {within.total_seconds():g} s; "
+            "no fault was injected"
         )
 
-    # --- the outage ---------------------------------------------------------------------------------------------------
-
-    def _lose(self, history: History, seen: Seen, victims: Sequence[str]) -> None:
-        """Begin the outage, look on until it has shown what it can show, and heal it."""
+    def _lose(self, history: History, samples: Seen, targets: Sequence[str]) -> None:
+        """Inject the fault, wait for enough samples or the RTO budget, and heal it."""
         from provision.outages import OutageOrder
 
         plan, timing = self._stage.plan, self._stage.timing
-        patience = plan.budgets.rto + timing.linger
-        # Nobody but a dead runner lets the timer in the environment heal: it waits longer than all of this can take.
-        longest = 2 * patience + (plan.budgets.rejoin if self._without_majority(victims) else timedelta(0))
-        order = OutageOrder(self._experiment.mode, tuple(victims), within=timedelta(minutes=2) + longest)
+        timeout = plan.budgets.rto + timing.linger
+        # The dead man's switch must fire only if the runner dies, so it outlasts the longest experiment.
+        longest = 2 * timeout + (plan.budgets.rejoin if self._without_majority(targets) else timedelta(0))
+        order = OutageOrder(self._experiment.mode, tuple(targets), within=timedelta(minutes=2) + longest)
         try:
             self._mark(Moment.BEGUN)
             self._ends = self._stage.outages.begin(order)
             since = self._mark(Moment.EFFECTIVE)
-            history.wait(lambda: self._shown(history, seen, victims, since), patience)
-            if self._without_majority(victims):
-                self._give_one_back(history, victims)
+            history.wait(lambda: self._shown(history, samples, targets, since), timeout)
+            if self._without_majority(targets):
+                self._give_one_back(history, targets)
         finally:
-            if self._events[-1].moment is not Moment.REST:
+            if self._events[-1].milestone is not Moment.REST:
                 self._mark(Moment.HEALING)
             self._stage.outages.heal()
             self._mark(Moment.HEALED)
 
-    def _without_majority(self, victims: Sequence[str]) -> bool:
+    def _without_majority(self, targets: Sequence[str]) -> bool:
         mode = self._experiment.mode
-        gone = mode not in FALLING_BACK or (mode is OutageMode.PODS and len(victims) > 1)
-        return gone and 2 * len(victims) >= len(self._names)
+        loses_regions = mode not in FALLING_BACK or (mode is OutageMode.PODS and len(targets) > 1)
+        return loses_regions and 2 * len(targets) >= len(self._names)
 
-    def _give_one_back(self, history: History, victims: Sequence[str]) -> None:
-        """One region more makes a majority: service has to return with it, before the others do."""
-        served = [name for name in self._names if name not in victims[1:]]
+    def _give_one_back(self, history: History, targets: Sequence[str]) -> None:
+        """Restore one region, which restores quorum, and wait for service before the others are restored."""
+        available = [name for name in self._names if name not in targets[1:]]
         since = self._mark(Moment.HEALING)
-        self._stage.outages.give_back(victims[0])
+        self._stage.outages.give_back(targets[0])
         history.wait(
-            lambda: history.served(served, since) >= self._stage.timing.enough, self._stage.plan.budgets.rejoin
+            lambda: history.served(available, since) >= self._stage.timing.enough, self._stage.plan.budgets.rejoin
         )
         self._mark(Moment.REST)
 
-    def _shown(self, history: History, seen: Seen, victims: Sequence[str], since: float) -> bool:
-        """Whether everything has been seen by now that the outage is to show."""
+    def _shown(self, history: History, samples: Seen, targets: Sequence[str], since: float) -> bool:
+        """Return whether the judges have enough samples for the fault to be healed."""
         mode, timing = self._experiment.mode, self._stage.timing
-        survivors = [name for name in self._names if name not in victims]
-        if self._without_majority(victims):
-            silent = history.quiet(self._names, since) >= timing.quiet.total_seconds()
-            # Who has lost the others' pods and nothing else may well stay ready: it can still be read from.
-            settled = mode is OutageMode.PODS or not_ready(seen, survivors, since)
-            return silent and history.tried(survivors, since) >= timing.tries and settled
+        survivors = [name for name in self._names if name not in targets]
+        if self._without_majority(targets):
+            writes_stopped = history.quiet(self._names, since) >= timing.quiet.total_seconds()
+            # A pod that has lost only its peers may stay ready, because it can still serve reads.
+            settled = mode is OutageMode.PODS or not_ready(samples, survivors, since)
+            return writes_stopped and history.tried(survivors, since) >= timing.tries and settled
         if mode in UNTOUCHED and time.monotonic() - since < timing.watched.total_seconds():
             return False
-        served = self._names if mode in FALLING_BACK else survivors
-        if history.served(served, since) < timing.enough:
+        available = self._names if mode in FALLING_BACK else survivors
+        if history.served(available, since) < timing.enough:
             return False
         if mode is OutageMode.ISOLATION:
-            return history.tried(victims, since) >= timing.tries and not_ready(seen, victims, since)
+            return history.tried(targets, since) >= timing.tries and not_ready(samples, targets, since)
         return True
-
-    # --- after --------------------------------------------------------------------------------------------------------
 
     def _wait_until_whole(self, history: History) -> None:
         budgets, timing, healed = self._stage.plan.budgets, self._stage.timing, time.monotonic()
         self._missing = poll(
             self._stage.database.whole,
-            until=lambda missing: not missing,
+            until=lambda health_error: not health_error,
             within=budgets.rejoin + timing.linger,
         )
         if self._missing:
             self._remarks.append(
-                f"{budgets.rejoin.total_seconds():g} s after the healing the database was not whole: {self._missing}"
+                f"not fully replicated {budgets.rejoin.total_seconds():g} s after healing: {self._missing}"
             )
             return
-        whole = self._mark(Moment.WHOLE)
-        # Those that came back must be seen to be served by the whole database, and not only on its way there.
+        recovered = self._mark(Moment.WHOLE)
+        # DB-SURV-004 needs acknowledgements in the restored regions after recovery, not only during it.
         history.wait(
             lambda: (
                 history.served(self._names, healed) >= timing.enough
-                and history.served(self._names, whole) >= timing.returned
+                and history.served(self._names, recovered) >= timing.returned
             ),
             budgets.rto,
         )
 
-    def _read(self, history: History, regions: Sequence[str], what: Sequence[tuple[Act, str]]) -> list[Operation]:
-        """Read that from each of the regions at once; one that cannot be read from becomes a gap."""
+    def _read(self, history: History, regions: Sequence[str], queries: Sequence[tuple[Act, str]]) -> list[Operation]:
+        """Run the reads from all regions concurrently. A region that cannot connect is recorded as a gap."""
         with ThreadPoolExecutor(max_workers=len(self._names), thread_name_prefix="reader") as pool:
-            reads = list(pool.map(lambda region: self._read_from(region, history, what), regions))
+            reads = list(pool.map(lambda region: self._read_from(region, history, queries), regions))
         return sorted(chain.from_iterable(reads), key=lambda operation: operation.number)
 
-    def _read_from(self, region: str, history: History, what: Sequence[tuple[Act, str]]) -> list[Operation]:
+    def _read_from(self, region: str, history: History, queries: Sequence[tuple[Act, str]]) -> list[Operation]:
         session = self._session(region)
         if session is None:
             return []
         with closing(session):
-            return self._workload.read(region, session, history, what, self._stage.database.limits.failover)
+            return self._workload.read(region, session, history, queries, self._stage.database.limits.failover)
 
     def _session(self, region: str) -> Session | None:
-        """A session from that region, once one comes about while the database may settle; None, and a gap, for none.
-
-        What did not become whole in its time has had it.
-        """
+        """Connect from a region, or record a gap. Retry only if the database recovered within its budget."""
         from probes.database.interface import SessionError
 
         def attempt() -> Session | str:
@@ -384,45 +369,45 @@ class _Conduct:
                 return str(error)
 
         within = timedelta(0) if self._missing else self._stage.database.limits.settle
-        got = poll(attempt, until=lambda got: not isinstance(got, str), within=within)
-        if isinstance(got, str):
-            self._gaps.append(Gap(region, "reads of everything", got, ("finals",)))
+        result = poll(attempt, until=lambda result: not isinstance(result, str), within=within)
+        if isinstance(result, str):
+            self._gaps.append(Gap(region, "final reads", result, ("finals",)))
             return None
-        return got
+        return result
 
     @contextmanager
     def _at_work(self) -> Iterator[History]:
-        """The history of what clients do; whatever happens, they rest in the end, and nobody observes any more."""
-        stage = self._stage
-        history = History(stage.folder / f"{self._experiment.name}.jsonl")
+        """Open the history. On exit, pause the workload and stop the monitor."""
+        context = self._stage
+        history = History(context.folder / f"{self._experiment.name}.jsonl")
         try:
             yield history
         finally:
             self._workload.rest()
-            stage.lookout.stop()
+            context.lookout.stop()
             history.close()
 
-    def _mark(self, moment: Moment) -> float:
+    def _mark(self, milestone: Moment) -> float:
         now = time.monotonic()
-        self._events.append(Event(moment, now))
+        self._events.append(Event(milestone, now))
         return now
 
 
-def keep_logs(stage: Stage, name: str) -> list[str]:
-    """Keep what the database's pods have said last: when somebody asks, they may be gone. Where it is, in words.
+def keep_logs(context: Stage, name: str) -> list[str]:
+    """Save the pod logs before the pods disappear, and return one remark per pod with the path or error.
 
-    Those that are ready are kept, too: a database without a primary may consist of nothing else.
+    Ready pods are included, because all pods of a database without a primary may be ready.
     """
-    stage.folder.mkdir(parents=True, exist_ok=True)
-    told = []
-    for pod, said in stage.lookout.logs().items():
-        if isinstance(said, str):
-            log = stage.folder / f"{name}.{pod}.log"
-            write_text(log, said)
-            told.append(f"what {pod} said last is in {stage.folder.name}/{log.name}")
+    context.folder.mkdir(parents=True, exist_ok=True)
+    remarks = []
+    for pod, tail in context.lookout.logs().items():
+        if isinstance(tail, str):
+            log = context.folder / f"{name}.{pod}.log"
+            write_text(log, tail)
+            remarks.append(f"log of {pod}: {context.folder.name}/{log.name}")
         else:
-            told.append(f"what {pod} said could not be kept: {said}")
-    return told
+            remarks.append(f"log of {pod} unavailable: {tail}")
+    return remarks
 
 
 def _connect(database: Database, region: str) -> Session:
@@ -430,23 +415,23 @@ def _connect(database: Database, region: str) -> Session:
 
 
 def _wait_until_fit(database: Database, within: timedelta) -> None:
-    missing = poll(database.whole, until=lambda missing: not missing, within=within)
-    if missing:
+    health_error = poll(database.whole, until=lambda health_error: not health_error, within=within)
+    if health_error:
         raise Unfit(
-            f"the database was not whole before anything was done, after {within.total_seconds():g} s: {missing}"
+            f"no fault was injected: the database was unhealthy after {within.total_seconds():g} s: {health_error}"
         )
 
 
-def ready(seen: Seen, region: str) -> bool:
-    """Whether a pod of that region was seen to be ready, at any time."""
-    return any(sight.ready for sight in list(seen.sights) if sight.region == region)
+def ready(samples: Seen, region: str) -> bool:
+    """Return whether any sample shows a ready pod in the region."""
+    return any(sample.ready for sample in list(samples.readiness) if sample.region == region)
 
 
-def not_ready(seen: Seen, regions: Sequence[str], since: float) -> bool:
-    """Whether every pod of these regions that was seen since then says, or shows by silence, that it is not ready."""
+def not_ready(samples: Seen, regions: Sequence[str], since: float) -> bool:
+    """Return whether every region has samples since `since`, and no pod's latest sample is ready."""
     last = {
-        (sight.region, sight.pod): sight.ready
-        for sight in list(seen.sights)
-        if sight.at >= since and sight.region in regions
+        (sample.region, sample.pod): sample.ready
+        for sample in list(samples.readiness)
+        if sample.at >= since and sample.region in regions
     }
     return {region for region, _ in last} == set(regions) and not any(last.values())

@@ -1,4 +1,4 @@
-"""The workload: clients in every region, each with one connection and one operation at a time."""
+"""Generate ledger, bank, register and counter operations from SQL clients in every region."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ if TYPE_CHECKING:
     from scenarios.survival.history import History
 
     Connect: TypeAlias = Callable[[str], Session]
-    """A session for a client in that region; raises SessionError when none comes about."""
+    """Opens a session from a region, or raises SessionError."""
 
 
 @dataclass(frozen=True)
 class Keys:
-    """What the clients of one experiment work on, and nobody else: its history tells all that was ever done to them."""
+    """The keys of one experiment. They are exclusive to it, so its history contains every write to them."""
 
     ledger: str
     bank: str
@@ -33,24 +33,24 @@ class Keys:
 
     @classmethod
     def of(cls, name: str) -> Keys:
-        """The keys of the experiment of that name."""
+        """Derive the keys from an experiment's name."""
         registers = (f"register-{number}-{name}" for number in range(1, 5))
         counters = (f"counter-{number}-{name}" for number in range(1, 3))
         return cls(f"ledger-{name}", f"bank-{name}", tuple(registers), tuple(counters))
 
     @property
     def all(self) -> tuple[str, ...]:
-        """Every key, to be prepared."""
+        """All keys."""
         return (self.ledger, self.bank, *self.registers, *self.counters)
 
     @property
     def openings(self) -> tuple[tuple[Act, str], ...]:
-        """What is read before anybody is at work: the balances that the bank opens with."""
+        """The (operation type, key) reads to run before the workload starts."""
         return ((Act.READ_BANK, self.bank),)
 
     @property
     def finals(self) -> tuple[tuple[Act, str], ...]:
-        """What is read in the end: everything, once."""
+        """The (operation type, key) reads to run after recovery, one per key."""
         return (
             (Act.READ_LEDGER, self.ledger),
             (Act.READ_BANK, self.bank),
@@ -63,23 +63,22 @@ WRITES: Mapping[Act, int] = MappingProxyType(
     {Act.APPEND: 40, Act.TRANSFER: 18, Act.WRITE: 16, Act.COMPARE_AND_SET: 13, Act.INCREMENT: 13}
 )
 LOOKS: Mapping[Act, int] = MappingProxyType({Act.READ: 50, Act.READ_COUNTER: 25, Act.READ_BANK: 17, Act.READ_LEDGER: 8})
-"""How often each is done, of a hundred; whole ledgers are long."""
+"""Weights in percent. Ledger reads are rare because their results are large."""
 
 TURNS = (WRITES, LOOKS, WRITES, LOOKS, WRITES)
-"""What comes after what: mostly writes, since they are what gets lost; and never so many of them that reads could have
-stopped unseen."""
+"""Mostly writes, to detect data loss, but at most two in a row, so that a read outage cannot go unobserved."""
 
 LARGEST_TRANSFER = 5
 
 
 @dataclass(frozen=True)
 class Pace:
-    """How much is asked of the database, which is not to be tired: it shares a small machine in the lab.
+    """The request rate. The defaults are low because the lab's database shares a small host.
 
     Attributes:
-        clients: in each region.
-        interval: between the beginnings of two operations of a client.
-        retry: until a client that got no session tries again.
+        clients: the number of clients per region.
+        interval: the minimum time between two invocations by one client.
+        retry: the delay after a failed connection attempt.
     """
 
     clients: int = 2
@@ -88,20 +87,13 @@ class Pace:
 
 
 class Workload:
-    """Clients of every region, with the same connections from one task to the next, until `stop`.
+    """Client threads that keep their connections across experiments. `timeout` applies to each operation."""
 
-    Args:
-        connect: how clients get their sessions.
-        regions: where they are.
-        give_up: after so long a client lets go of an operation.
-        pace: how much they do.
-    """
-
-    def __init__(self, connect: Connect, regions: Sequence[str], give_up: timedelta, pace: Pace) -> None:
+    def __init__(self, connect: Connect, regions: Sequence[str], timeout: timedelta, rate: Pace) -> None:
         self._connect = connect
-        self._places = [region for _ in range(pace.clients) for region in regions]
-        self._give_up = give_up
-        self._pace = pace
+        self._places = [region for _ in range(rate.clients) for region in regions]
+        self._give_up = timeout
+        self._pace = rate
         self._changed = threading.Condition()
         self._task: _Task | None = None
         self._over = False
@@ -110,7 +102,7 @@ class Workload:
         self._threads: list[threading.Thread] = []
 
     def work_on(self, keys: Keys, history: History) -> None:
-        """Set all clients to work on those keys; all they do is written down there."""
+        """Start or resume all clients on `keys`, recording their operations in `history`."""
         with self._changed:
             self._task = _Task(keys, history)
             self._changed.notify_all()
@@ -121,14 +113,14 @@ class Workload:
                 thread.start()
 
     def rest(self) -> None:
-        """Let every client finish what it is at, and wait for the next task."""
+        """Pause all clients and wait for in-flight operations."""
         with self._changed:
             self._task = None
             self._changed.notify_all()
             self._changed.wait_for(lambda: not self._busy)
 
     def stop(self) -> None:
-        """Let every client finish what it is at, and end. Safe to call twice."""
+        """Stop all clients and wait for their threads. Idempotent."""
         with self._changed:
             self._task, self._over = None, True
             self._changed.notify_all()
@@ -136,18 +128,17 @@ class Workload:
             thread.join()
 
     def read(
-        self, region: str, session: Session, history: History, what: Iterable[tuple[Act, str]], within: timedelta
+        self, region: str, session: Session, history: History, queries: Iterable[tuple[Act, str]], within: timedelta
     ) -> list[Operation]:
-        """Read that through the session, one after the other, as a client that does nothing else."""
+        """Run (operation type, key) reads sequentially on `session` under a new client number."""
         client = next(self._numbers)
         reads = []
-        for act, key in what:
-            sent = history.invoke(client, region, act, key, nothing)
-            reads.append(history.complete(sent, session.run(act, key, (), within=within)))
+        for op_type, key in queries:
+            invocation = history.invoke(client, region, op_type, key, nothing)
+            reads.append(history.complete(invocation, session.run(op_type, key, (), within=within)))
         return reads
 
     def _live(self, region: str, seed: int) -> None:
-        """One client's life: task after task, with what it keeps of a connection."""
         client = _Client(region, self._connect, self._numbers)
         while task := self._next_task():
             try:
@@ -159,23 +150,23 @@ class Workload:
         client.close()
 
     def _work(self, client: _Client, task: _Task, seed: int) -> None:
-        choose = Choices(task.keys, seed)
+        generator = Choices(task.keys, seed)
         next_at = time.monotonic()
         while self._still(task, next_at):
             next_at = time.monotonic() + self._pace.interval.total_seconds()
-            choose.learn(client.do(task.history, *choose(), within=self._give_up))
+            generator.learn(client.do(task.history, *generator(), within=self._give_up))
             if client.refused:
                 next_at = time.monotonic() + self._pace.retry.total_seconds()
 
     def _next_task(self) -> _Task | None:
-        """Wait until there is something to do; None when all is over."""
+        """Block until a task is assigned; return None once the workload is stopped."""
         with self._changed:
             self._changed.wait_for(lambda: self._task is not None or self._over)
             self._busy += self._task is not None
             return self._task
 
     def _still(self, task: _Task, until: float) -> bool:
-        """Wait until then (monotonic), or until there is another task; whether it is this one still."""
+        """Wait until the monotonic time `until` or a change of task; return whether `task` is still current."""
         with self._changed:
             self._changed.wait_for(lambda: self._task is not task, max(0.0, until - time.monotonic()))
             return self._task is task
@@ -183,17 +174,15 @@ class Workload:
 
 @dataclass(frozen=True, eq=False)
 class _Task:
-    """What all clients are at."""
-
     keys: Keys
     history: History
 
 
 class _Client:
-    """One connection, and one operation at a time; a new number, and a new connection, after each of unknown fate.
+    """A sequential client. As in Jepsen, it gets a new number and connection after an indeterminate operation.
 
     Attributes:
-        refused: whether no connection came about for the last operation.
+        connect_failed: whether the last operation failed to connect.
     """
 
     def __init__(self, region: str, connect: Connect, numbers: Iterator[int]) -> None:
@@ -205,37 +194,34 @@ class _Client:
         self.refused = False
 
     def do(
-        self, history: History, act: Act, key: str, value: Callable[[int], tuple[int, ...]], within: timedelta
+        self, history: History, op_type: Act, key: str, value: Callable[[int], tuple[int, ...]], within: timedelta
     ) -> Operation:
-        """Do that, and write down what came of it."""
+        """Execute and record one operation."""
         from probes.database.interface import Answer, SessionError
 
-        sent = history.invoke(self._number, self._region, act, key, value)
+        invocation = history.invoke(self._number, self._region, op_type, key, value)
         self.refused = False
         try:
             self._session = self._session or self._connect(self._region)
-        except SessionError as error:  # nothing was asked: certainly nothing was done
+        except SessionError as error:  # a definite failure: no statement was sent
             self.refused = True
-            return history.complete(sent, Answer(Result.FAILED, code=error.code, message=str(error)))
-        answer = self._session.run(act, key, sent.value, within=within)
-        if answer.broken or answer.result is Result.UNKNOWN:
+            return history.complete(invocation, Answer(Result.FAILED, code=error.code, message=str(error)))
+        response = self._session.run(op_type, key, invocation.value, within=within)
+        if response.broken or response.result is Result.UNKNOWN:
             self.close()
-        if answer.result is Result.UNKNOWN:
+        if response.result is Result.UNKNOWN:
             self._number = next(self._numbers)
-        return history.complete(sent, answer)
+        return history.complete(invocation, response)
 
     def close(self) -> None:
-        """Let go of the connection."""
+        """Close the connection."""
         if self._session is not None:
             self._session.close()
             self._session = None
 
 
 class Choices:
-    """What one client does next: reads and writes in turn, which of them at random but the same in every run.
-
-    It knows what it last saw of each register.
-    """
+    """A seeded generator of one client's operations."""
 
     def __init__(self, keys: Keys, seed: int) -> None:
         self._keys = keys
@@ -244,33 +230,37 @@ class Choices:
         self._seen: dict[str, int] = {}
 
     def __call__(self) -> tuple[Act, str, Callable[[int], tuple[int, ...]]]:
-        """What to do, to which key, and what to ask, given the operation's number."""
-        shares = next(self._turns)
-        act = self._random.choices(tuple(shares), tuple(shares.values()))[0]
-        if act in (Act.APPEND, Act.READ_LEDGER):
-            return act, self._keys.ledger, (lambda number: (number,)) if act is Act.APPEND else nothing
-        if act in (Act.TRANSFER, Act.READ_BANK):
+        """Return (operation type, key, a function that builds the arguments from the operation number)."""
+        weights = next(self._turns)
+        op_type = self._random.choices(tuple(weights), tuple(weights.values()))[0]
+        if op_type in (Act.APPEND, Act.READ_LEDGER):
+            return op_type, self._keys.ledger, (lambda number: (number,)) if op_type is Act.APPEND else nothing
+        if op_type in (Act.TRANSFER, Act.READ_BANK):
             source, target = self._random.sample(range(BANK_ACCOUNTS), 2)
             amount = self._random.randint(1, LARGEST_TRANSFER)
-            return act, self._keys.bank, (lambda _: (source, target, amount)) if act is Act.TRANSFER else nothing
-        if act in (Act.INCREMENT, Act.READ_COUNTER):
-            return act, self._random.choice(self._keys.counters), nothing
+            return (
+                op_type,
+                self._keys.bank,
+                (lambda _: (source, target, amount)) if op_type is Act.TRANSFER else nothing,
+            )
+        if op_type in (Act.INCREMENT, Act.READ_COUNTER):
+            return op_type, self._random.choice(self._keys.counters), nothing
         register = self._random.choice(self._keys.registers)
-        if act is Act.READ:
-            return act, register, nothing
-        if act is Act.COMPARE_AND_SET and register in self._seen:
+        if op_type is Act.READ:
+            return op_type, register, nothing
+        if op_type is Act.COMPARE_AND_SET and register in self._seen:
             old = self._seen[register]
-            return act, register, lambda number: (old, number)
+            return op_type, register, lambda number: (old, number)
         return Act.WRITE, register, lambda number: (number,)
 
-    def learn(self, done: Operation) -> None:
-        """Remember the value of a register that was read or written."""
-        if done.result is Result.OK and done.act in (Act.READ, Act.WRITE, Act.COMPARE_AND_SET):
-            seen = done.answer if done.act is Act.READ else done.value
-            if seen:
-                self._seen[done.key] = seen[-1]
+    def learn(self, operation: Operation) -> None:
+        """Remember a register's last observed value for the next compare-and-set."""
+        if operation.result is Result.OK and operation.op_type in (Act.READ, Act.WRITE, Act.COMPARE_AND_SET):
+            values = operation.output if operation.op_type is Act.READ else operation.value
+            if values:
+                self._seen[operation.key] = values[-1]
 
 
 def nothing(_number: int) -> tuple[int, ...]:
-    """What reads and increments ask for."""
+    """Return the empty arguments of a read or increment."""
     return ()

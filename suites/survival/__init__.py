@@ -1,1 +1,1 @@
-"""Checks of what the database survives."""
+"""Checks of database failover and recovery under injected outages (DB-SURV)."""

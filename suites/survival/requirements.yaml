@@ -9,6 +9,20 @@ requirements:
     severity: blocker
     needs: [database, disruption]
     outages: [pods]
+    method:
+      observation: >-
+        Kills the database pods of each region in turn and keeps them down, while SQL clients in every region read and
+        write. The measured RTO is the longest interval between acknowledgements, per region and separately for reads
+        and writes. The RPO is reported here and judged by DB-SURV-005.
+      met: In every surviving region, reads and writes resume before healing and within `budgets.rto`.
+      violated: Reads or writes in a surviving region are unavailable for longer than `budgets.rto`.
+      inconclusive: >-
+        An outage could not be run or its record is incomplete, a region was not tested, a phase has fewer than 5
+        acknowledgements, or the fault was healed before service resumed and before the budget expired.
+    remedy: >-
+      Check `budgets.rto` in the environment file. Verify that the surviving regions hold a quorum (DB-FORM-014) and
+      that automatic failover is enabled. The timeline in `survival/` and the pod logs in `histories/` show where the
+      time went.
     layer: service
     symptom_of: [failover-failure]
 
@@ -17,6 +31,19 @@ requirements:
     severity: blocker
     needs: [database, disruption]
     outages: [isolation, one-way]
+    method:
+      observation: >-
+        Partitions the primary region from the others under a SQL workload, and measures the RTO as for DB-SURV-001.
+        `--outages all` adds a full and a one-way partition of every region.
+      met: In every surviving region, reads and writes resume before healing and within `budgets.rto`.
+      violated: Reads or writes in a surviving region are unavailable for longer than `budgets.rto`.
+      inconclusive: >-
+        An outage could not be run or its record is incomplete, TCP probes crossed the partition, a phase has fewer than
+        5 acknowledgements, or the fault was healed before service resumed and before the budget expired.
+    remedy: >-
+      Check `budgets.rto` in the environment file. Verify that the other regions hold a quorum, and that their routes
+      and DNS do not depend on the isolated region. A partition sends no TCP resets, so lease and heartbeat timeouts
+      must fit within the RTO.
     layer: service
     symptom_of: [failover-failure]
 
@@ -25,6 +52,19 @@ requirements:
     severity: blocker
     needs: [database, disruption]
     outages: [isolation]
+    method:
+      observation: >-
+        During a partition, attempts writes from the isolated region and polls its database pods' readiness endpoints
+        from inside it. Writes that overlap injection or healing are ignored.
+      met: None of at least 3 writes is acknowledged, and every pod's last response is not ready.
+      violated: A write is acknowledged, or a pod's last response during the partition is ready.
+      inconclusive: >-
+        An outage could not be run or its record is incomplete, TCP probes crossed the partition, or fewer than 3 writes
+        were attempted. Also if fewer than 5 writes were acknowledged beforehand, or a pod was not ready beforehand or
+        never responded while isolated.
+    remedy: >-
+      Distribute the voting replicas and, with Patroni, the DCS members so that no region has a quorum alone. With
+      Patroni, also enable `synchronous_mode_strict` and verify that the cluster is not paused.
     layer: service
     symptom_of: [failover-failure]
 
@@ -32,6 +72,22 @@ requirements:
     title: After each outage of a region, the database is fully replicated again within the rejoin budget.
     severity: critical
     needs: [database, disruption]
+    method:
+      observation: >-
+        After each region outage and graceful shutdown, polls node liveness and replication while the workload
+        continues, then reads all keys from every region.
+      met: >-
+        The database is fully replicated within `budgets.rejoin` of healing, and the restored regions serve reads and
+        writes. A stall above `budgets.stall` in a surviving region produces a remark.
+      violated: >-
+        Recovery exceeds `budgets.rejoin`, the regions' final reads diverge, or the rejoin interrupts a surviving
+        majority for longer than `budgets.rto`.
+      inconclusive: >-
+        An outage could not be run or its record is incomplete, observation ended before the budget expired, a final
+        read is missing, or a restored region has no acknowledged read or write after recovery.
+    remedy: >-
+      Check `budgets.rejoin` in the environment file. Read the restored region's pod logs in `histories/`, and verify
+      that its pods can resolve and reach their peers.
     layer: service
     symptom_of: [slow-convergence, failover-failure]
 
@@ -39,6 +95,21 @@ requirements:
     title: No write that was acknowledged to the test clients is lost in any outage (RPO 0).
     severity: blocker
     needs: [database, disruption]
+    method:
+      observation: >-
+        Records the history of ledger, bank, register and counter workloads in every outage, with final reads from every
+        region, and runs Jepsen-style checkers on it. Ledgers are read again after each later outage. An indeterminate
+        write may take effect or not.
+      met: No checker finds an anomaly.
+      violated: >-
+        A history has a lost write or another anomaly, such as a stale, dirty or aborted read, a lost update, a wrong
+        bank total or a non-linearizable register.
+      inconclusive: >-
+        An outage could not be run or its record is incomplete, an outage has fewer than 5 acknowledged writes, final
+        reads are missing or differ only by indeterminate writes, or a checker reached its search limit.
+    remedy: >-
+      Look up the reported operations in `survival/OUTAGE.csv` and keep the run directory. Verify that commits wait for
+      a replica in another region, that fsync is enabled, and that the data is on persistent volumes.
     layer: service
     symptom_of: [failover-failure]
 
@@ -48,6 +119,21 @@ requirements:
     needs: [database, disruption]
     outages: [power, pods]
     two_regions: true
+    method:
+      observation: >-
+        Powers off two non-primary regions or, with `--outages all`, kills their database pods, then restores them one
+        at a time. Not applicable with more than four regions, and not tested if two of four regions keep a quorum.
+      met: >-
+        No write is acknowledged without a quorum. Writes resume within `budgets.rejoin` of restoring the first region,
+        and the history has no anomaly.
+      violated: >-
+        A write is acknowledged while both regions are down, writes resume too late, or the history has an anomaly.
+      inconclusive: >-
+        An outage could not be run or its record is incomplete, there are too few writes, observation ended before the
+        budget expired, a history check is undecided, or the replica placement across four regions is unknown.
+    remedy: >-
+      If writes were acknowledged, distribute the voting replicas so that no region has a quorum alone. If they resumed
+      late, check `budgets.rejoin` in the environment file and read the pod logs in `histories/`.
     layer: service
     symptom_of: [failover-failure]
 
@@ -56,6 +142,20 @@ requirements:
     severity: normal
     needs: [database, disruption]
     outages: [pod-each]
+    method:
+      observation: >-
+        Kills one database pod in every region simultaneously under a SQL workload. Replica placement determines whether
+        a replication group (a range, in CockroachDB) lost its quorum.
+      met: >-
+        Reads and writes in every region resume within `budgets.rto`, or `budgets.rejoin` if a group lost its quorum,
+        and the history has no anomaly.
+      violated: Downtime exceeds that budget, or the history has an anomaly.
+      inconclusive: >-
+        An outage could not be run or its record is incomplete, replica placement is unknown, a phase has fewer than 5
+        acknowledgements, observation ended before the budget expired, or a history check is undecided.
+    remedy: >-
+      Check `budgets.rto` and `budgets.rejoin` in the environment file. Verify that replacement pods are scheduled,
+      reattach their volumes, and have DNS records before they are ready (`publishNotReadyAddresses`).
     layer: service
     symptom_of: [failover-failure]
 
@@ -64,6 +164,18 @@ requirements:
     severity: critical
     needs: [database, disruption]
     outages: [control-plane]
+    method:
+      observation: >-
+        Stops the primary region's Kubernetes control plane under a SQL workload, with TCP probes between regions. That
+        region's own clients are ignored because they are reached through its API server.
+      met: No stall and no loss of TCP probes between regions exceeds `budgets.stall`, and no session breaks.
+      violated: A stall or probe loss exceeds `budgets.stall`, or an operation loses its connection or times out.
+      inconclusive: >-
+        An outage could not be run or its record is incomplete, clients stalled or disconnected before the fault, they
+        were idle for longer than `budgets.stall`, or a phase has fewer than 5 acknowledgements.
+    remedy: >-
+      Check `budgets.stall` in the environment file. Remove dependencies of the data path on the API server, such as
+      liveness probes or database leader election that call it.
     layer: service
     symptom_of: [failover-failure]
 
@@ -73,13 +185,37 @@ requirements:
     cni: [calico, cilium]
     needs: [database, disruption]
     outages: [routing]
+    method:
+      observation: >-
+        Restarts the primary region's route reflector daemon (Calico) or Cluster Mesh kvstore (Cilium) under a SQL
+        workload in every region, with TCP probes between regions.
+      met: No stall and no loss of TCP probes between regions exceeds `budgets.stall`, and no session breaks.
+      violated: A stall or probe loss exceeds `budgets.stall`, or an operation loses its connection or times out.
+      inconclusive: >-
+        An outage could not be run or its record is incomplete, clients stalled or disconnected before the fault, they
+        were idle for longer than `budgets.stall`, or a phase has fewer than 5 acknowledgements.
+    remedy: >-
+      Check `budgets.stall` in the environment file. With Calico, use BGP graceful restart and two route reflectors per
+      cluster. With Cilium, verify that agents retain remote nodes and identities while the clustermesh-apiserver
+      restarts.
     layer: service
     symptom_of: [failover-failure]
 
   DB-SURV-010:
-    title: Database nodes of healthy regions do not restart while another region is out.
+    title: Database pods in healthy regions do not restart during an outage of another region.
     severity: critical
     needs: [database, disruption]
+    method:
+      observation: >-
+        Compares the UID, restart count and container start time of the database pods outside the target regions, before
+        and after each region or control plane outage.
+      met: Every pod is unchanged.
+      violated: A pod was deleted or recreated, or its container restarted.
+      inconclusive: >-
+        An outage could not be run or its record is incomplete, or no database pod was listed in a healthy region.
+    remedy: >-
+      Remove the liveness probe, or make it test only the local process. It must not depend on quorum or on another
+      region.
     layer: service
     symptom_of: [failover-failure]
 
@@ -88,13 +224,43 @@ requirements:
     severity: critical
     needs: [database, disruption]
     outages: [pods, isolation, power, hang, one-way]
+    method:
+      observation: >-
+        Measures the RTO as for DB-SURV-001 in the single-region outages that hit the primary or the workload's
+        leaseholders. Reads CockroachDB's survival goals or PostgreSQL's replication mode.
+      met: >-
+        In every surviving region, reads and writes resume before healing and within `budgets.rto`. CockroachDB accepts
+        `SURVIVE REGION FAILURE` and every database in `database.must_survive` has that goal; PostgreSQL replicates
+        synchronously.
+      violated: >-
+        Downtime exceeds `budgets.rto`, a listed database lacks the goal, the statement is rejected, or replication is
+        asynchronous.
+      inconclusive: >-
+        An outage could not be run or its record is incomplete, no outage hit the primary region, a goal or the
+        replication mode is unknown, a phase has fewer than 5 acknowledgements, or the fault was healed before service
+        resumed and before the budget expired.
+    remedy: >-
+      Check `database.must_survive` and `budgets.rto` in the environment file. Run `ALTER DATABASE ... SURVIVE REGION
+      FAILURE`, which needs three regions. With Patroni, enable `synchronous_mode` and automatic failover.
     layer: service
     symptom_of: [failover-failure]
 
   DB-SURV-012:
-    title: Every database declared to survive a region has that goal, or has none and is placed so that it does.
+    title: Every must_survive database has the region survival goal, or no goal and replicas that survive region loss.
     severity: normal
     needs: [database]
+    method:
+      observation: Reads the survival goal and replica placement of every database. Injects no fault.
+      met: >-
+        Every database in `database.must_survive` has the goal `region`, or has no goal and a placement that tolerates
+        the loss of any region. The latter produces a remark, as does any other database with the goal `zone`.
+      violated: A listed database has the goal `zone`, or has no goal and would not survive the loss of some region.
+      inconclusive: >-
+        The goals could not be read, a listed database is not visible to the SQL user, or one without a goal has an
+        unknown placement.
+    remedy: >-
+      Check `database.must_survive` in the environment file. If it is correct, run `ALTER DATABASE ... SURVIVE REGION
+      FAILURE` or, with Patroni, enable strict synchronous replication to another region.
     layer: sql  # replica placement
     causes: [failover-failure]
 
@@ -103,13 +269,35 @@ requirements:
     severity: normal
     needs: [database, disruption]
     outages: [shutdown]
+    method:
+      observation: >-
+        Terminates one database pod in the primary region with its grace period, and records the exit code and the time
+        to exit.
+      met: The database container exits with code 0 within `terminationGracePeriodSeconds`.
+      violated: The exit code is not 0, the grace period is exceeded, or the grace period is 0.
+      inconclusive: The outage could not be run, or the termination or exit code was not observed.
+    remedy: >-
+      Set `terminationGracePeriodSeconds` above the time that a node needs to drain. If a shell starts the database, use
+      `exec` so that the database receives SIGTERM.
     layer: service
     symptom_of: [failover-failure]
 
   DB-SURV-014:
-    title: Clients whose own region lost its database pods can use another region's by name.
+    title: Clients in a region without database pods fail over to another region by DNS name.
     severity: normal
     needs: [database, disruption]
     outages: [pods]
+    method:
+      observation: While each region's database pods are down, its SQL clients connect to the other regions by DNS name.
+      met: At least 5 reads and 5 writes from that region are acknowledged during the outage.
+      violated: >-
+        None of at least 5 reads, or of at least 5 writes, is acknowledged in an outage that lasts `budgets.rto` or
+        longer.
+      inconclusive: >-
+        An outage could not be run or its record is incomplete, a region was not tested, or the operations are too few
+        or the outage too short for either verdict.
+    remedy: >-
+      Verify that the other regions' database names resolve in the affected region and are SANs of the node
+      certificates, and that network policy allows remote clients on the SQL port.
     layer: service
     symptom_of: [failover-failure]

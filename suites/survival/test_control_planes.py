@@ -1,4 +1,4 @@
-"""Survival: the loss of a control plane, which no client is to notice."""
+"""Verify that control plane outages do not affect SQL clients."""
 
 import pytest
 
@@ -8,10 +8,10 @@ pytestmark = pytest.mark.disruptive
 
 
 @pytest.mark.requirement("DB-SURV-008")
-def test_loss_of_a_kubernetes_control_plane_goes_unnoticed(plan, outages, require):
+def test_sessions_survive_control_plane_outage(plan, outages, require):
     require(judge_control_plane(plan, outages))
 
 
 @pytest.mark.requirement("DB-SURV-009")
-def test_a_restart_of_routing_control_goes_unnoticed(plan, outages, require):
+def test_sessions_survive_routing_restart(plan, outages, require):
     require(judge_routing(plan, outages))

@@ -1,4 +1,4 @@
-"""Survival: what the loss of a region costs those that remain."""
+"""Verify database failover and quorum behaviour when regions fail."""
 
 import pytest
 
@@ -9,35 +9,35 @@ pytestmark = pytest.mark.disruptive
 
 
 @pytest.mark.requirement("DB-SURV-001")
-def test_loss_of_a_regions_pods_is_survived(plan, outages, require):
+def test_failover_after_pod_loss(plan, outages, require):
     require(judge_pods_lost(plan, outages))
 
 
 @pytest.mark.requirement("DB-SURV-014")
-def test_clients_without_a_database_use_another_regions(plan, outages, require):
+def test_clients_fail_over_to_remote_region(plan, outages, require):
     require(judge_served_elsewhere(plan, outages))
 
 
 @pytest.mark.requirement("DB-SURV-002")
-def test_the_majority_goes_on_without_an_isolated_region(plan, outages, require):
+def test_failover_after_partition(plan, outages, require):
     require(judge_isolation(plan, outages))
 
 
 @pytest.mark.requirement("DB-SURV-003")
-def test_an_isolated_region_accepts_no_writes(plan, outages, require):
+def test_isolated_region_accepts_no_writes(plan, outages, require):
     require(judge_no_split_brain(plan, outages))
 
 
 @pytest.mark.requirement("DB-SURV-011")
-def test_loss_of_the_primary_region_is_survived(plan, facts, outages, require):
+def test_failover_from_primary_region(plan, facts, outages, require):
     require(judge_primary_lost(plan, outages, facts.database))
 
 
 @pytest.mark.requirement("DB-SURV-006")
-def test_without_a_majority_nothing_is_written_and_nothing_is_lost(plan, facts, outages, require):
+def test_quorum_loss_stops_writes_without_data_loss(plan, facts, outages, require):
     require(judge_two_regions(plan, outages, facts.database))
 
 
 @pytest.mark.requirement("DB-SURV-007")
-def test_a_pod_of_every_region_at_once(plan, facts, outages, require):
+def test_recovery_from_pod_loss_in_every_region(plan, facts, outages, require):
     require(judge_pod_each(plan, outages, facts.database))

@@ -1,4 +1,4 @@
-"""Survival: what is left when all outages are over."""
+"""Verify replication, durability and pod state after outages."""
 
 import pytest
 
@@ -9,7 +9,7 @@ pytestmark = pytest.mark.disruptive
 
 
 @pytest.mark.requirement("DB-SURV-004")
-def test_regions_rejoin_by_themselves(plan, outages, require):
+def test_regions_rejoin_automatically(plan, outages, require):
     require(judge_rejoin(plan, outages))
 
 
@@ -24,5 +24,5 @@ def test_healthy_regions_do_not_restart(plan, outages, require):
 
 
 @pytest.mark.requirement("DB-SURV-013")
-def test_pods_end_cleanly(plan, outages, require):
+def test_graceful_shutdown(plan, outages, require):
     require(judge_shutdown(plan, outages))

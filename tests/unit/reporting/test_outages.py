@@ -1,4 +1,4 @@
-"""What people are told of an outage besides verdicts: what the network showed, and whether recovery took too long."""
+"""Outage timelines, network tables and budget overruns."""
 
 import csv
 from dataclasses import replace
@@ -16,57 +16,57 @@ from tests.unit.analysis.survival.outage_samples import BEGUN, HEALED, MEANWHILE
 LATE = HEALED + PLAN.budgets.rejoin.total_seconds() + 1
 
 
-def seconds(sample, values):
-    """A sample each second, of these values."""
+def series(sample, values):
+    """Build one sample per second from the values."""
     return tuple(sample(BEGUN - 2 + second, value) for second, value in enumerate(values))
 
 
-SEEN = replace(
+OUTAGE = replace(
     outage(OutageMode.ISOLATION),
-    paths=seconds(lambda at, well: PathSample(at, B, A, well), [True, True, True, False, False, True]),
-    routes=seconds(lambda at, routes: RouteSample(at, B, A, routes), [3, 3, 3, 3, 1, 0])
-    + seconds(lambda at, routes: RouteSample(at, B, C, routes), [2] * 6),
-    names=seconds(lambda at, told: NameSample(at, B, A, *told), [("NOERROR", 1)] * 4 + [("SERVFAIL", 0)] * 2)
-    + seconds(lambda at, told: NameSample(at, C, A, *told), [("NXDOMAIN", 0)] * 6),
+    paths=series(lambda at, ok: PathSample(at, B, A, ok), [True, True, True, False, False, True]),
+    routes=series(lambda at, routes: RouteSample(at, B, A, routes), [3, 3, 3, 3, 1, 0])
+    + series(lambda at, routes: RouteSample(at, B, C, routes), [2] * 6),
+    names=series(lambda at, response: NameSample(at, B, A, *response), [("NOERROR", 1)] * 4 + [("SERVFAIL", 0)] * 2)
+    + series(lambda at, response: NameSample(at, C, A, *response), [("NXDOMAIN", 0)] * 6),
 )
 
 
-def test_what_the_network_lost_is_told_on_one_clock():
-    assert {lapse.fact: (lapse.region, lapse.remote, lapse.since, lapse.until) for lapse in lapses(SEEN)} == {
+def test_finds_interruptions():
+    assert {event.fact: (event.region, event.remote, event.since, event.until) for event in lapses(OUTAGE)} == {
         Fact.PATHS: (B, A, 1.0, 3.0),
         Fact.ROUTES: (B, A, 2.0, None),
         Fact.NAMES: (B, A, 2.0, None),
     }
 
 
-def test_the_table_has_every_look_at_the_network():
-    rows = list(csv.DictReader(network_as_csv(SEEN).splitlines()))
-    assert len(rows) == len(SEEN.paths) + len(SEEN.routes) + len(SEEN.names)
-    last = {(row["fact"], row["region"], row["remote"]): (row["at_s"], row["got"], row["seen"]) for row in rows}
-    assert last["names", B, A] == ("3.000", "nothing", "SERVFAIL, 0 A records")
-    assert last["names", C, A] == ("3.000", "some", "NXDOMAIN, 0 A records")
-    assert last["routes", B, C] == ("3.000", "all", "2 routes")
+def test_network_csv_has_every_sample():
+    rows = list(csv.DictReader(network_as_csv(OUTAGE).splitlines()))
+    assert len(rows) == len(OUTAGE.paths) + len(OUTAGE.routes) + len(OUTAGE.names)
+    last = {(row["fact"], row["region"], row["remote"]): (row["at_s"], row["state"], row["detail"]) for row in rows}
+    assert last["names", B, A] == ("3.000", "down", "SERVFAIL, 0 A records")
+    assert last["names", C, A] == ("3.000", "degraded", "NXDOMAIN, 0 A records")
+    assert last["routes", B, C] == ("3.000", "up", "2 routes")
 
 
-def test_the_figure_shows_names_below_paths_and_routes_and_what_there_is_to_remark():
-    figure = draw(PLAN, replace(SEEN, remarks=("the machine was busy",)))
+def test_timeline_lanes_and_remarks():
+    figure = draw(PLAN, replace(OUTAGE, remarks=("the machine was busy",)))
     assert figure.index(">Paths<") < figure.index(">Routes<") < figure.index(">Names<")
     assert "SERVFAIL" in figure
     assert "the machine was busy" in figure
 
 
 @pytest.mark.parametrize(
-    ("made", "late"),
+    ("record", "late"),
     [
         (outage(), False),
         (outage(OutageMode.ISOLATION), False),
-        (outage(OutageMode.POWER, (B, C), away=dict.fromkeys((A, B, C), MEANWHILE)), False),
+        (outage(OutageMode.POWER, (B, C), downtime=dict.fromkeys((A, B, C), MEANWHILE)), False),
         (without(outage(), Moment.WHOLE), True),
         (moved(outage(), Moment.WHOLE, LATE), True),
-        (outage(away={A: MEANWHILE, B: MEANWHILE}), True),
-        (outage(away={B: (BEGUN, BEGUN + 35)}), True),
-        (outage(OutageMode.POD_EACH, (A, B, C), away={B: MEANWHILE}), True),
+        (outage(downtime={A: MEANWHILE, B: MEANWHILE}), True),
+        (outage(downtime={B: (BEGUN, BEGUN + 35)}), True),
+        (outage(OutageMode.POD_EACH, (A, B, C), downtime={B: MEANWHILE}), True),
     ],
 )
-def test_recovery_is_overdue_once_a_budget_is_over(made, late):
-    assert overdue(PLAN, made) is late
+def test_exceeds_budget(record, late):
+    assert overdue(PLAN, record) is late

@@ -1,4 +1,4 @@
-"""The scheduler is left to find a place, and a missing right is told before anything is done."""
+"""Scheduling and permission checks of the node drain scenario."""
 
 from types import SimpleNamespace
 
@@ -12,7 +12,7 @@ TAINTS = [{"key": "dedicated", "effect": "NoSchedule"}, {"key": "node.kubernetes
 
 
 class Cluster:
-    """One with a tainted node that is cordoned; everything runs on the other."""
+    """Has one tainted, cordoned node and schedules every pod on the other."""
 
     region = "east"
 
@@ -26,7 +26,7 @@ class Cluster:
 
 
 class Churn:
-    """Notes what is asked of it."""
+    """Records its calls."""
 
     def __init__(self):
         self.specs, self.missed = [], []
@@ -35,8 +35,8 @@ class Churn:
         self.specs.append(spec)
         return ProbePod(region, node, "meshproof", "probe-1", on_host=False)
 
-    def miss(self, *told):
-        self.missed.append(told)
+    def miss(self, *gap):
+        self.missed.append(gap)
 
 
 @pytest.fixture
@@ -49,12 +49,12 @@ def drain(churn):
     return Drain(SimpleNamespace(cluster=lambda _region: Cluster()), churn)
 
 
-def test_a_pod_in_its_place_bears_the_taints_of_nodes_but_not_of_a_cordoned_one(drain, churn):
+def test_tolerates_custom_taints_but_not_cordon(drain, churn):
     assert drain.place("east").node == "east-2"
     assert churn.specs == [{"tolerations": [{"key": "dedicated", "operator": "Exists"}], "affinity": {}}]
 
 
-def test_without_the_rights_it_is_said_what_is_missing(drain, churn, monkeypatch):
+def test_records_missing_permission(drain, churn, monkeypatch):
     monkeypatch.setattr(preflight, "_allowed", lambda _cluster, rule: rule.resource != "nodes")
     assert not drain.is_allowed(ProbePod("east", "east-1", "meshproof", "probe-2", on_host=False))
     ((region, subject, reason),) = churn.missed

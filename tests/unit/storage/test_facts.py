@@ -44,17 +44,17 @@ TRIALS = (
 
 
 OPERATION = Operation(
-    number=7, client=3, region="west", act=Act.TRANSFER, key="bank", value=(3, 1, 20), answer=(), invoked=0.1,
+    number=7, client=3, region="west", op_type=Act.TRANSFER, key="bank", value=(3, 1, 20), output=(), invoked=0.1,
     completed=0.30000000000000004, result=Result.UNKNOWN, code="57P01", message='said "no"\n', node="n1", stale=True,
     attempt=2, retry_of=5,
 )  # fmt: skip
-READ = replace(OPERATION, number=8, act=Act.READ_LEDGER, value=(), answer=(5, 6, 7, 2, -4), retry_of=None)
+READ = replace(OPERATION, number=8, op_type=Act.READ_LEDGER, value=(), output=(5, 6, 7, 2, -4), retry_of=None)
 
 
 OUTAGE = replace(
-    outage(every=5.0),
+    outage(interval=5.0),
     routes=(RouteSample(1.5, "east", "west", 4),),
-    sights=(NodeSight(1.0, "east", "cockroachdb-0", None), NodeSight(2.0, "east", "cockroachdb-0", True, "primary")),
+    readiness=(NodeSight(1.0, "east", "cockroachdb-0", None), NodeSight(2.0, "east", "cockroachdb-0", True, "primary")),
     ends=(PodEnd("east", "cockroachdb-0", None, None, 60.0),),
     gaps=(Gap("east", "clients", "crashed", ("operations",)),),
 )

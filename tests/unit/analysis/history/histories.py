@@ -1,4 +1,4 @@
-"""Histories written by hand, and by a simulated database that makes no mistake."""
+"""Build histories by hand, or generate them from a linearizable model."""
 
 from __future__ import annotations
 
@@ -16,28 +16,28 @@ EAST, WEST, SOUTH = "us-east-1", "us-west-1", "us-east-2"
 
 
 class Script:
-    """Operations one after the other: each takes a second, unless times are given."""
+    """Builds a history of sequential one-second operations, unless times are given."""
 
     def __init__(self, key: str = "k") -> None:
-        self.key, self.made = key, []
+        self.key, self.operations = key, []
 
-    def __call__(self, act, value=(), answer=(), result=OK, at=None, until=None, **more) -> Operation:
-        number = len(self.made)
+    def __call__(self, op_type, value=(), output=(), result=OK, at=None, until=None, **fields) -> Operation:
+        number = len(self.operations)
         at = float(number * 2) if at is None else at
         until = at + 1 if until is None else until
-        more = {"client": number, "region": EAST} | more
+        fields = {"client": number, "region": EAST} | fields
         operation = Operation(
             number=number,
-            act=act,
+            op_type=op_type,
             key=self.key,
             value=value,
-            answer=answer,
+            output=output,
             invoked=at,
             completed=until,
             result=result,
-            **more,
+            **fields,
         )
-        self.made.append(operation)
+        self.operations.append(operation)
         return operation
 
 
@@ -50,7 +50,7 @@ def certain(anomalies):
 
 
 class CorrectStore:
-    """Does what it is told, at once and once."""
+    """A sequential model of all four workloads."""
 
     def __init__(self) -> None:
         self.ledger: list[int] = []
@@ -59,8 +59,8 @@ class CorrectStore:
         self.counter = 0
 
     def do(self, operation: Operation) -> tuple[bool, tuple[int, ...]]:
-        """Whether it could be done, and the answer."""
-        match operation.act, operation.value:
+        """Apply an operation and return (precondition held, output)."""
+        match operation.op_type, operation.value:
             case Act.APPEND, (entry,):
                 self.ledger.append(entry)
             case Act.READ_LEDGER, _:
@@ -101,25 +101,25 @@ KEYS = {
 }
 
 
-def _values(act: Act, number: int) -> st.SearchStrategy[tuple[int, ...]]:
-    account, few = st.integers(0, BANK_ACCOUNTS - 1), st.integers(0, 3)
+def _values(op_type: Act, number: int) -> st.SearchStrategy[tuple[int, ...]]:
+    account, small = st.integers(0, BANK_ACCOUNTS - 1), st.integers(0, 3)
     return {
         Act.APPEND: st.just((number,)),
         Act.TRANSFER: st.tuples(account, account, st.integers(1, 120)),
-        Act.WRITE: st.tuples(few),
-        Act.COMPARE_AND_SET: st.tuples(few, few),
-    }.get(act, st.just(()))
+        Act.WRITE: st.tuples(small),
+        Act.COMPARE_AND_SET: st.tuples(small, small),
+    }.get(op_type, st.just(()))
 
 
 @st.composite
-def correct_histories(draw, acts=tuple(Act), size=24, late=True):
-    """What clients of the correct store may see: (operations, finals).
+def correct_histories(draw, op_types=tuple(Act), size=24, late=True):
+    """Generate valid (operations, final reads).
 
     Args:
-        draw: given by hypothesis.
-        acts: that clients may do.
-        size: operations at most.
-        late: writes of unknown result may take effect long after their client gave up, even during the final reads.
+        draw: supplied by Hypothesis.
+        op_types: the operation types to generate.
+        size: the maximum number of operations.
+        late: whether indeterminate writes may commit after their timeout, even during the final reads.
     """
     clock = [0.0] * 3
     client = list(range(3))
@@ -127,10 +127,10 @@ def correct_histories(draw, acts=tuple(Act), size=24, late=True):
     operations: list[Operation] = []
     failed: list[Operation | None] = [None] * 3
     for number in range(draw(st.integers(1, size))):
-        place = draw(st.integers(0, 2))
-        again = failed[place] if draw(st.booleans()) else None
-        act = again.act if again else draw(st.sampled_from(acts))
-        invoked = clock[place] + draw(st.integers(0, 3))
+        slot = draw(st.integers(0, 2))
+        retried = failed[slot] if draw(st.booleans()) else None
+        op_type = retried.op_type if retried else draw(st.sampled_from(op_types))
+        invoked = clock[slot] + draw(st.integers(0, 3))
         completed = invoked + draw(st.integers(0, 6)) + 0.5
         result = draw(st.sampled_from([OK, OK, OK, UNKNOWN, FAILED]))
         share = draw(st.integers(0, 4)) / 4
@@ -141,26 +141,26 @@ def correct_histories(draw, acts=tuple(Act), size=24, late=True):
         operations.append(
             Operation(
                 number,
-                client[place],
-                (EAST, WEST, SOUTH)[place],
-                act,
-                draw(st.sampled_from(KEYS[act])),
-                draw(_values(act, number)),
+                client[slot],
+                (EAST, WEST, SOUTH)[slot],
+                op_type,
+                draw(st.sampled_from(KEYS[op_type])),
+                draw(_values(op_type, number)),
                 (),
                 invoked,
                 completed,
                 result,
             )
         )
-        if again:
-            first = again.number if again.retry_of is None else again.retry_of
+        if retried:
+            first = retried.number if retried.retry_of is None else retried.retry_of
             operations[-1] = replace(
-                operations[-1], key=again.key, value=again.value, retry_of=first, attempt=again.attempt + 1
+                operations[-1], key=retried.key, value=retried.value, retry_of=first, attempt=retried.attempt + 1
             )
-        failed[place] = operations[-1] if result is FAILED else None
-        clock[place] = completed + 0.25
+        failed[slot] = operations[-1] if result is FAILED else None
+        clock[slot] = completed + 0.25
         if result is UNKNOWN:
-            client[place] += 3
+            client[slot] += 3
     end = max(clock)
     reads = [
         (Act.READ_LEDGER, "ledger"),
@@ -171,7 +171,7 @@ def correct_histories(draw, acts=tuple(Act), size=24, late=True):
     ]
     finals = []
     for region in (EAST, WEST, SOUTH) * draw(st.integers(1, 2)):
-        for act, key in reads:
+        for op_type, key in reads:
             number = len(operations) + len(finals)
             effects.append((end + 1 + len(finals), number))
             finals.append(
@@ -179,7 +179,7 @@ def correct_histories(draw, acts=tuple(Act), size=24, late=True):
                     number,
                     1000 + number,
                     region,
-                    act,
+                    op_type,
                     key,
                     (),
                     (),
@@ -189,10 +189,10 @@ def correct_histories(draw, acts=tuple(Act), size=24, late=True):
                 )
             )
     history = [*operations, *finals]
-    store = CorrectStore()
+    model = CorrectStore()
     for _, number in sorted(effects):
-        done, answer = store.do(history[number])
+        applied, output = model.do(history[number])
         operation = history[number]
         if operation.result is OK:
-            history[number] = replace(operation, answer=answer) if done else replace(operation, result=FAILED)
+            history[number] = replace(operation, output=output) if applied else replace(operation, result=FAILED)
     return history[: len(operations)], history[len(operations) :]

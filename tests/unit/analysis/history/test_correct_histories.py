@@ -1,4 +1,4 @@
-"""A database without faults is never accused, whatever its clients could not know."""
+"""The history checkers report no false positives, even with indeterminate operations."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ def test_no_anomaly_is_reported(history):
     assert certain(check(operations, finals)) == []
 
 
-@given(correct_histories(acts=REGISTERS, size=40))
+@given(correct_histories(op_types=REGISTERS, size=40))
 @settings(max_examples=40, deadline=None)
-def test_registers_are_explained(history):
+def test_valid_register_histories(history):
     assert check(*history) == ()
 
 
-@given(correct_histories(acts=(Act.TRANSFER, Act.READ_BANK), size=40, late=False))
+@given(correct_histories(op_types=(Act.TRANSFER, Act.READ_BANK), size=40, late=False))
 @settings(max_examples=40, deadline=None)
-def test_balances_are_explained(history):
+def test_valid_bank_histories(history):
     assert check(*history) == ()
 
 
 @given(correct_histories(late=False))
 @settings(max_examples=40, deadline=None)
-def test_everything_is_decided_when_nothing_comes_late(history):
+def test_always_decided_without_late_commits(history):
     assert check(*history) == ()

@@ -1,4 +1,4 @@
-"""How an operation ended, error by error."""
+"""Classification of SQL errors as definite or indeterminate."""
 
 import pytest
 
@@ -7,8 +7,8 @@ from analysis.history.outcome import Phase, Problem, result_of
 
 OK, FAILED, UNKNOWN = Result.OK, Result.FAILED, Result.UNKNOWN
 
-# SQLSTATE, message, when an autocommitted write or a COMMIT ends so, when an earlier statement does
-ENDINGS = [
+# SQLSTATE, message, result at commit, result before commit
+ERRORS = [
     ("40001", "restart transaction: TransactionRetryWithProtoRefreshError", FAILED, FAILED),
     ("40003", "result is ambiguous: error=rpc error", UNKNOWN, UNKNOWN),
     ("40001", "restart transaction: result is ambiguous", UNKNOWN, UNKNOWN),
@@ -34,23 +34,23 @@ ENDINGS = [
     ("28P01", "password authentication failed", FAILED, FAILED),
     ("42501", "permission denied", FAILED, FAILED),
     ("23505", "duplicate key value violates unique constraint", UNKNOWN, FAILED),
-    ("99999", "something that nobody has heard of", UNKNOWN, FAILED),
+    ("99999", "unknown error", UNKNOWN, FAILED),
     ("", "server closed the connection unexpectedly", UNKNOWN, FAILED),
     ("", "SSL error: unexpected eof while reading", UNKNOWN, FAILED),
     ("", "no answer within 3 s", UNKNOWN, FAILED),
 ]
 
 
-@pytest.mark.parametrize(("code", "message", "at_commit", "before"), ENDINGS)
-def test_a_write_that_an_error_ended(code, message, at_commit, before):
-    problem = Problem(code, message)
-    assert result_of(Phase.COMMIT, problem) is at_commit
-    assert result_of(Phase.BEFORE_COMMIT, problem) is before
+@pytest.mark.parametrize(("code", "message", "at_commit", "before"), ERRORS)
+def test_write_error(code, message, at_commit, before):
+    error = Problem(code, message)
+    assert result_of(Phase.COMMIT, error) is at_commit
+    assert result_of(Phase.BEFORE_COMMIT, error) is before
 
 
-@pytest.mark.parametrize(("code", "message", "_at_commit", "_before"), ENDINGS)
+@pytest.mark.parametrize(("code", "message", "_at_commit", "_before"), ERRORS)
 @pytest.mark.parametrize("phase", list(Phase))
-def test_a_read_that_an_error_ended_has_had_no_effect(phase, code, message, _at_commit, _before):
+def test_read_error_is_definite(phase, code, message, _at_commit, _before):
     assert result_of(phase, Problem(code, message), read=True) is FAILED
 
 
@@ -67,11 +67,11 @@ def test_a_read_that_an_error_ended_has_had_no_effect(phase, code, message, _at_
         ("08P01", "node is running secure mode, SSL connection required"),
     ],
 )
-def test_what_ended_while_connecting_was_never_asked(code, message):
+def test_connect_error_is_definite(code, message):
     assert result_of(Phase.CONNECTING, Problem(code, message)) is FAILED
 
 
-def test_what_nothing_stopped_is_acknowledged():
+def test_commit_without_error_is_ok():
     assert result_of(Phase.COMMIT) is OK
     assert result_of(Phase.COMMIT, notices=("there is no transaction in progress",)) is OK
 
@@ -84,7 +84,7 @@ def test_what_nothing_stopped_is_acknowledged():
         "The transaction has already committed locally, but might not have been replicated to the standby.",
     ],
 )
-def test_an_acknowledgement_without_replication_is_none(notice):
+def test_unreplicated_commit_is_indeterminate(notice):
     assert result_of(Phase.COMMIT, notices=(notice,)) is UNKNOWN
     assert result_of(Phase.COMMIT, Problem("57P01", "terminating connection"), notices=(notice,)) is UNKNOWN
     assert result_of(Phase.COMMIT, notices=(notice,), read=True) is OK

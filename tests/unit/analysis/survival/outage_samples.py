@@ -1,4 +1,4 @@
-"""Outages as a correct database would have them, and every way in which they can go wrong."""
+"""Synthetic outage records for the survival judges."""
 
 from __future__ import annotations
 
@@ -23,57 +23,60 @@ def outage(
     mode: OutageMode = OutageMode.PODS,
     lost: tuple[str, ...] = (A,),
     *,
-    away: dict[str, tuple[float, float]] | None = None,
-    every: float = 0.5,
+    downtime: dict[str, tuple[float, float]] | None = None,
+    interval: float = 0.5,
     **changes: object,
 ) -> Outage:
-    """An outage in which clients try a write and a read each half second, and each takes 0.1 s.
+    """Build an outage in which each region attempts one write and one read per interval, each taking 0.1 s.
 
     Args:
-        mode: what was done.
-        lost: to whom.
-        away: by region, from when to when its clients are not served; by default others than the lost ones for the
-            time of a failover, and the lost ones until the healing.
-        every: time between two operations of a client (s).
-        changes: fields of the outage that are otherwise.
+        mode: the fault.
+        lost: the target regions.
+        downtime: (start, end) by region. By default, targets are down until healing and others during failover.
+        interval: the time between two writes of a region (s).
+        changes: overrides for the fields of the record.
     """
-    if away is None:
-        away = {region: MEANWHILE if region in lost else FAILOVER for region in REGIONS}
+    if downtime is None:
+        downtime = {region: MEANWHILE if region in lost else FAILOVER for region in REGIONS}
     name = f"{mode.value}-{'-'.join(lost)}"
     operations: list[Operation] = []
     written: list[int] = []
 
-    def did(client: int, act: Act, at: float, result: Result, **more: object) -> None:
+    def add(client: int, op_type: Act, at: float, result: Result, **overrides: object) -> None:
         number = len(operations)
-        fields = {"key": f"ledger of {name}", "value": (), "answer": (), "region": REGIONS[client % 3]} | more
+        fields = {"key": f"ledger of {name}", "value": (), "output": (), "region": REGIONS[client % 3]} | overrides
         code = "" if result is Result.OK else "57P01"
         operations.append(
-            Operation(number, client, act=act, invoked=at, completed=at + 0.1, result=result, code=code, **fields)
+            Operation(
+                number, client, op_type=op_type, invoked=at, completed=at + 0.1, result=result, code=code, **fields
+            )
         )
 
-    for turn in range(int(ENDED / every)):
-        at = turn * every
-        served = [not since <= at < until for since, until in (away.get(region, (0.0, 0.0)) for region in REGIONS)]
-        for place in range(3):
-            if served[place]:
+    for tick in range(int(ENDED / interval)):
+        at = tick * interval
+        available = [
+            not since <= at < until for since, until in (downtime.get(region, (0.0, 0.0)) for region in REGIONS)
+        ]
+        for index in range(3):
+            if available[index]:
                 written.append(len(operations))
-            result = Result.OK if served[place] else Result.UNKNOWN
-            did(place if served[place] else 3 * turn + place + 30, Act.APPEND, at, result, value=(len(operations),))
-        for place in range(3):
-            if not served[place]:
-                did(3 + place, Act.READ, at + 0.15, Result.FAILED, key="register")
-            elif turn % 20:
-                did(3 + place, Act.READ, at + 0.15, Result.OK, key="register")
+            result = Result.OK if available[index] else Result.UNKNOWN
+            add(index if available[index] else 3 * tick + index + 30, Act.APPEND, at, result, value=(len(operations),))
+        for index in range(3):
+            if not available[index]:
+                add(3 + index, Act.READ, at + 0.15, Result.FAILED, key="register")
+            elif tick % 20:
+                add(3 + index, Act.READ, at + 0.15, Result.OK, key="register")
             else:
-                did(3 + place, Act.READ_LEDGER, at + 0.15, Result.OK, answer=tuple(written))
+                add(3 + index, Act.READ_LEDGER, at + 0.15, Result.OK, output=tuple(written))
     finals = tuple(
         Operation(len(operations) + n, 6 + n, region, Act.READ_LEDGER, f"ledger of {name}", (), tuple(written),
                   ENDED + n, ENDED + n + 0.5, Result.OK)
         for n, region in enumerate(REGIONS)
     )  # fmt: skip
     pods = tuple(pod(region) for region in REGIONS)
-    cut = mode in (OutageMode.ISOLATION, OutageMode.ONE_WAY)
-    made = Outage(
+    partitioned = mode in (OutageMode.ISOLATION, OutageMode.ONE_WAY)
+    record = Outage(
         name=name,
         engine="postgresql",
         version="18.1",
@@ -83,8 +86,8 @@ def outage(
         origin=0.0,
         wall=1_800_000_000.0,
         events=tuple(
-            Event(moment, at)
-            for moment, at in {
+            Event(milestone, at)
+            for milestone, at in {
                 Moment.STEADY: STEADY,
                 Moment.BEGUN: BEGUN,
                 Moment.EFFECTIVE: EFFECTIVE,
@@ -97,12 +100,12 @@ def outage(
         operations=tuple(operations),
         finals=finals,
         paths=tuple(
-            PathSample(float(at), a, b, not (cut and BEGUN < at < HEALED and (a in lost) != (b in lost)))
+            PathSample(float(at), a, b, not (partitioned and BEGUN < at < HEALED and (a in lost) != (b in lost)))
             for at in range(int(ENDED))
             for a in REGIONS
             for b in REGIONS
         ),
-        sights=tuple(
+        readiness=tuple(
             NodeSight(float(at), region, "cockroachdb-0", not (region in lost and EFFECTIVE + 8 < at < HEALED))
             for at in range(int(ENDED))
             for region in REGIONS
@@ -111,7 +114,7 @@ def outage(
         after=pods,
         ends=(PodEnd(A, "cockroachdb-0", 1.5, 0, 60.0),) if mode is OutageMode.SHUTDOWN else (),
     )
-    return replace(made, **changes)
+    return replace(record, **changes)
 
 
 def pod(region: str, uid: str = "1", restarts: int = 0, started: str = "2026-11-22T10:00:00Z") -> DatabasePod:
@@ -120,14 +123,14 @@ def pod(region: str, uid: str = "1", restarts: int = 0, started: str = "2026-11-
     )
 
 
-def without(made: Outage, *moments: Moment) -> Outage:
-    """That outage, and these moments were not seen."""
-    return replace(made, events=tuple(event for event in made.events if event.moment not in moments))
+def without(record: Outage, *milestones: Moment) -> Outage:
+    """Return the record without these milestones."""
+    return replace(record, events=tuple(event for event in record.events if event.milestone not in milestones))
 
 
-def moved(made: Outage, moment: Moment, at: float) -> Outage:
-    """That outage, and that moment came at another time."""
-    return replace(made, events=tuple(replace(e, at=at) if e.moment is moment else e for e in made.events))
+def moved(record: Outage, milestone: Moment, at: float) -> Outage:
+    """Return the record with a milestone moved to `at`."""
+    return replace(record, events=tuple(replace(e, at=at) if e.milestone is milestone else e for e in record.events))
 
 
 DATABASE = Database(

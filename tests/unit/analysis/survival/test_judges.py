@@ -1,4 +1,4 @@
-"""Each judge of outages: met when all went well, violated each way it can go wrong, else inconclusive."""
+"""The met, violated and inconclusive cases of the survival judges."""
 
 from __future__ import annotations
 
@@ -40,44 +40,46 @@ from tests.unit.analysis.survival.outage_samples import (
 MET, VIOLATED, INCONCLUSIVE = Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE
 NEVER = (EFFECTIVE - 0.3, HEALED)
 ISOLATED = outage(OutageMode.ISOLATION)
-IN_TURN = [outage(lost=(region,), away=dict.fromkeys(REGIONS, FAILOVER)) for region in REGIONS]
-TWO = outage(OutageMode.POWER, (A, B), away=dict.fromkeys(REGIONS, (10.2, 52.0)))
-EACH = outage(OutageMode.POD_EACH, REGIONS, away=dict.fromkeys(REGIONS, (10.2, 20.0)),
+IN_TURN = [outage(lost=(region,), downtime=dict.fromkeys(REGIONS, FAILOVER)) for region in REGIONS]
+TWO = outage(OutageMode.POWER, (A, B), downtime=dict.fromkeys(REGIONS, (10.2, 52.0)))
+EACH = outage(OutageMode.POD_EACH, REGIONS, downtime=dict.fromkeys(REGIONS, (10.2, 20.0)),
               after=tuple(pod(region, uid="2") for region in REGIONS))  # fmt: skip
-CONTROL_PLANE = outage(OutageMode.CONTROL_PLANE, away={})
-ROUTING = outage(OutageMode.ROUTING, away={})
-SHUTDOWN = outage(OutageMode.SHUTDOWN, away={})
+CONTROL_PLANE = outage(OutageMode.CONTROL_PLANE, downtime={})
+ROUTING = outage(OutageMode.ROUTING, downtime={})
+SHUTDOWN = outage(OutageMode.SHUTDOWN, downtime={})
 
 
-def quick(plan=PLAN, **budgets):
+def with_budgets(plan=PLAN, **budgets):
     return replace(plan, budgets=replace(plan.budgets, **{k: timedelta(seconds=v) for k, v in budgets.items()}))
 
 
-def with_operations(made, change):
-    """That outage with each of its operations changed, or left out where the change is None."""
-    changed = (change(operation) for operation in made.operations)
-    return replace(made, operations=tuple(operation for operation in changed if operation))
+def with_operations(record, change):
+    """Map `change` over the history, dropping operations for which it returns None."""
+    changed = (change(operation) for operation in record.operations)
+    return replace(record, operations=tuple(operation for operation in changed if operation))
 
 
-def silent(region, since=0.0, until=1000.0, act=None):
-    """Leaves out what that region's clients did in that time."""
+def drop_operations(region, since=0.0, until=1000.0, op_type=None):
+    """Return a change that drops a region's operations in a time window."""
     return lambda operation: (
         None
-        if operation.region == region and since <= operation.invoked < until and (act is None or operation.act is act)
+        if operation.region == region
+        and since <= operation.invoked < until
+        and (op_type is None or operation.op_type is op_type)
         else operation
     )
 
 
-def one_first(served):
-    """Two regions are lost; one returns at 50 s, the other at 60 s, and clients are served from that moment on."""
-    both = outage(OutageMode.POWER, (A, B), away=dict.fromkeys(REGIONS, (10.2, served)))
+def staged_recovery(resumed_at):
+    """Build a two-region outage with regions restored at 50 s and 60 s, and service resuming at `resumed_at`."""
+    both = outage(OutageMode.POWER, (A, B), downtime=dict.fromkeys(REGIONS, (10.2, resumed_at)))
     times = {Moment.HEALED: 60.5, Moment.WHOLE: 63.0}
-    events = [replace(event, at=times.get(event.moment, event.at)) for event in both.events]
+    events = [replace(event, at=times.get(event.milestone, event.at)) for event in both.events]
     return replace(both, events=(*events, Event(Moment.REST, 60.0)))
 
 
-def waiting(region, since, until):
-    """What that region's clients ask for at that moment is answered only then; they ask for nothing else meanwhile."""
+def stall(region, since, until):
+    """Return a change that blocks a region's clients from `since` to `until`."""
 
     def change(operation):
         if operation.region != region or not since <= operation.invoked < until:
@@ -87,7 +89,7 @@ def waiting(region, since, until):
     return change
 
 
-PROMISES = {
+CASES = {
     "001": (judge_pods_lost, IN_TURN),
     "002": (judge_isolation, [ISOLATED]),
     "003": (judge_no_split_brain, [ISOLATED]),
@@ -102,125 +104,140 @@ PROMISES = {
     "013": (judge_shutdown, [SHUTDOWN]),
     "014": (judge_served_elsewhere, IN_TURN),
 }
-EVERYTHING = [*IN_TURN, ISOLATED, TWO, EACH, CONTROL_PLANE, ROUTING, SHUTDOWN]
+ALL_OUTAGES = [*IN_TURN, ISOLATED, TWO, EACH, CONTROL_PLANE, ROUTING, SHUTDOWN]
 
 
-@pytest.mark.parametrize("requirement", PROMISES)
-def test_met_when_all_went_well(requirement):
-    judge, outages = PROMISES[requirement]
+@pytest.mark.parametrize("requirement", CASES)
+def test_met(requirement):
+    judge, outages = CASES[requirement]
     verdict = judge(PLAN, outages)
     assert verdict.outcome is MET, verdict
     assert "postgresql 18.1" in verdict.observed
 
 
-@pytest.mark.parametrize("requirement", PROMISES)
-def test_each_judge_finds_its_outages_among_all(requirement):
-    assert PROMISES[requirement][0](PLAN, EVERYTHING).outcome is MET
+@pytest.mark.parametrize("requirement", CASES)
+def test_selects_relevant_outages(requirement):
+    assert CASES[requirement][0](PLAN, ALL_OUTAGES).outcome is MET
 
 
-@pytest.mark.parametrize("requirement", PROMISES)
-def test_nothing_is_said_without_an_outage(requirement):
-    assert PROMISES[requirement][0](PLAN, []).outcome is INCONCLUSIVE
+@pytest.mark.parametrize("requirement", CASES)
+def test_no_outage_is_inconclusive(requirement):
+    assert CASES[requirement][0](PLAN, []).outcome is INCONCLUSIVE
 
 
-@pytest.mark.parametrize("requirement", PROMISES)
-@pytest.mark.parametrize("moment", [Moment.STEADY, Moment.EFFECTIVE, Moment.HEALING, Moment.ENDED])
-def test_a_fault_that_was_not_seen_proves_nothing(requirement, moment):
+@pytest.mark.parametrize("requirement", CASES)
+@pytest.mark.parametrize("milestone", [Moment.STEADY, Moment.EFFECTIVE, Moment.HEALING, Moment.ENDED])
+def test_missing_milestone_is_inconclusive(requirement, milestone):
     if requirement == "013":
-        return  # how a pod ended is seen of itself
-    judge, outages = PROMISES[requirement]
-    verdict = judge(PLAN, [without(outages[0], moment), *outages[1:]])
+        return  # termination does not depend on the timeline
+    judge, outages = CASES[requirement]
+    verdict = judge(PLAN, [without(outages[0], milestone), *outages[1:]])
     assert verdict.outcome is INCONCLUSIVE, verdict
 
 
 @pytest.mark.parametrize("requirement", ["001", "002", "003", "005", "006", "007", "008", "009", "011", "014"])
-def test_what_was_not_recorded_proves_nothing(requirement):
-    judge, outages = PROMISES[requirement]
+def test_history_gap_is_inconclusive(requirement):
+    judge, outages = CASES[requirement]
     gap = Gap(A, "clients", "the relay died", ("operations",))
-    verdict = judge(PLAN, [replace(each, gaps=(gap,)) for each in outages])
+    verdict = judge(PLAN, [replace(record, gaps=(gap,)) for record in outages])
     assert verdict.outcome is INCONCLUSIVE
     assert "the relay died" in verdict.observed
 
 
 @pytest.mark.parametrize("requirement", ["001", "002", "008", "009", "011"])
 @pytest.mark.parametrize(
-    ("since", "until"), [(0, BEGUN), (14, 1000), (HEALED, 1000)], ids=["before", "meanwhile", "after"]
+    ("since", "until"), [(0, BEGUN), (14, 1000), (HEALED, 1000)], ids=["before", "during", "after"]
 )
-def test_service_needs_clients_at_work(requirement, since, until):
-    judge, outages = PROMISES[requirement]
+def test_idle_clients_are_not_met(requirement, since, until):
+    judge, outages = CASES[requirement]
     idle = [
-        with_operations(each, silent(region, since, until)) for each, region in zip(outages, (B, C, B), strict=False)
+        with_operations(record, drop_operations(region, since, until))
+        for record, region in zip(outages, (B, C, B), strict=False)
     ]
     assert judge(PLAN, idle).outcome is not MET
 
 
 @pytest.mark.parametrize("requirement", ["001", "002", "011"])
-class TestServiceOfTheRest:
-    def test_not_served_in_time(self, requirement):
-        judge, outages = PROMISES[requirement]
-        slow = replace(outage(outages[0].mode, away={A: MEANWHILE, B: FAILOVER, C: (10.2, 43.0)}))
+class TestFailover:
+    def test_states_rto_and_rpo(self, requirement):
+        judge, outages = CASES[requirement]
+        observed = judge(PLAN, outages).observed
+        assert observed.startswith("RTO 4.0 s (budget 30 s; ")
+        assert "RPO 0: none of" in observed
+
+    @pytest.mark.parametrize("read", [True, False], ids=["lost write", "no final read"])
+    def test_does_not_claim_unproven_rpo(self, requirement, read):
+        judge, (first, *others) = CASES[requirement]
+        finals = tuple(replace(final, output=final.output[1:]) for final in first.finals if read)
+        verdict = judge(PLAN, [replace(first, finals=finals), *others])
+        assert verdict.outcome is MET
+        assert "RPO 0 not confirmed" in verdict.observed
+
+    def test_rto_exceeded(self, requirement):
+        judge, outages = CASES[requirement]
+        slow = replace(outage(outages[0].mode, downtime={A: MEANWHILE, B: FAILOVER, C: (10.2, 43.0)}))
         verdict = judge(PLAN, [slow, *outages[1:]])
         assert verdict.outcome is VIOLATED
         assert f"writes in {C}" in verdict.observed or f"reads in {C}" in verdict.observed
-        assert "not served for 33" in verdict.observed
+        assert "unavailable for 33" in verdict.observed
         assert len(verdict.findings) == 2
 
-    def test_never_served_until_the_healing(self, requirement):
-        judge, outages = PROMISES[requirement]
-        dead = outage(outages[0].mode, away=dict.fromkeys(REGIONS, NEVER))
-        verdict = judge(PLAN, [dead, *outages[1:]])
+    def test_unavailable_until_healed(self, requirement):
+        judge, outages = CASES[requirement]
+        unavailable = outage(outages[0].mode, downtime=dict.fromkeys(REGIONS, NEVER))
+        verdict = judge(PLAN, [unavailable, *outages[1:]])
         assert verdict.outcome is VIOLATED
-        assert "not before the healing" in verdict.observed
+        assert "until the fault was healed" in verdict.observed
         assert "57P01" in verdict.observed
 
-    def test_given_back_too_early_to_say(self, requirement):
-        judge, outages = PROMISES[requirement]
-        dead = moved(outage(outages[0].mode, away=dict.fromkeys(REGIONS, NEVER)), Moment.HEALING, 30.0)
-        assert judge(PLAN, [dead, *outages[1:]]).outcome is INCONCLUSIVE
+    def test_early_healing_is_inconclusive(self, requirement):
+        judge, outages = CASES[requirement]
+        unavailable = moved(outage(outages[0].mode, downtime=dict.fromkeys(REGIONS, NEVER)), Moment.HEALING, 30.0)
+        assert judge(PLAN, [unavailable, *outages[1:]]).outcome is INCONCLUSIVE
 
 
-def test_a_healing_between_two_acknowledgements_is_no_pause():
-    quiet = moved(outage(away={A: MEANWHILE}), Moment.HEALING, 49.99)
+def test_healing_between_acks_is_not_downtime():
+    quiet = moved(outage(downtime={A: MEANWHILE}), Moment.HEALING, 49.99)
     assert judge_pods_lost(PLAN, [quiet, *IN_TURN[1:]]).outcome is MET
     assert all(row.served and row.kept for row in timetable(PLAN, quiet) if row.region != A)
 
 
-def test_operations_in_vain_are_no_errors():
-    vain = with_operations(
+def test_precondition_failures_are_not_errors():
+    declined = with_operations(
         IN_TURN[0],
         lambda o: replace(o, result=Result.FAILED, message="mismatch", code="") if o.result is not Result.OK else o,
     )
-    assert "no client saw an error" in judge_pods_lost(PLAN, [vain]).observed
+    assert "no client errors" in judge_pods_lost(PLAN, [declined]).observed
 
 
 @pytest.mark.parametrize(
     ("code", "message", "kind"),
     [
         ("57P01", "terminating connection", "57P01"),
-        ("", "", "no answer"),
+        ("", "", "no response"),
         (
             "",
             "a: no connection within 2.0 s; b: connection failed: session is read-only",
             "read-only session",
         ),
-        ("", "a: no connection within 2.0 s; b: no connection within 1.7 s", "no connection in time"),
+        ("", "a: no connection within 2.0 s; b: no connection within 1.7 s", "connect timeout"),
         ("", "consuming input failed: server closed the connection unexpectedly", "connection lost"),
         ("", "connection to server failed: Connection refused", "connection refused"),
         (
             "",
             "a: FATAL:  the database system is starting up; b: Temporary failure in name resolution",
-            "database starting or ending",
+            "database starting or stopping",
         ),
         ("", "a: Temporary failure in name resolution", "name not resolved"),
-        ("", "the moon is in the way today", "the moon is in"),
+        ("", "unrecognized driver error text is truncated", "unrecognized driver error text"),
     ],
 )
-def test_kinds_of_errors(code, message, kind):
+def test_error_categories(code, message, kind):
     operation = replace(ISOLATED.operations[0], result=Result.FAILED, code=code, message=message)
     assert errors([operation]) == f"{kind} 1"
 
 
-def test_the_timetable_has_reads_and_writes_of_every_region():
+def test_downtime_rows():
     rows = timetable(PLAN, ISOLATED)
     assert [(row.region, row.work.value) for row in rows] == [(r, w) for r in REGIONS for w in ("reads", "writes")]
     lost, other = rows[1], rows[3]
@@ -229,17 +246,17 @@ def test_the_timetable_has_reads_and_writes_of_every_region():
     assert other.gap == pytest.approx(4.0, abs=0.5)
     assert other.rejoined == pytest.approx(2.0)
     assert other.errors == "57P01 7"
-    assert not any(row.kept for row in timetable(quick(rto=2), ISOLATED) if row.region == B)
+    assert not any(row.kept for row in timetable(with_budgets(rto=2), ISOLATED) if row.region == B)
     assert timetable(PLAN, without(ISOLATED, Moment.HEALING)) == ()
 
 
-def test_what_nobody_is_to_notice_has_a_budget_of_its_own():
-    away = dict.fromkeys(REGIONS, (BEGUN, BEGUN + 5))
+def test_hitless_modes_use_stall_budget():
+    downtime = dict.fromkeys(REGIONS, (BEGUN, BEGUN + 5))
     for mode, bound in ((OutageMode.CONTROL_PLANE, (B, C)), (OutageMode.ROUTING, REGIONS)):
-        rows = [row for row in timetable(PLAN, outage(mode, away=away)) if row.budget is not None]
+        rows = [row for row in timetable(PLAN, outage(mode, downtime=downtime)) if row.budget is not None]
         assert {row.region for row in rows} == set(bound)
         assert {(row.budget, row.kept) for row in rows} == {(2.0, False)}
-        assert all(row.kept for row in timetable(PLAN, outage(mode, away={})))
+        assert all(row.kept for row in timetable(PLAN, outage(mode, downtime={})))
 
 
 def test_every_region_must_be_lost_in_turn():
@@ -248,108 +265,110 @@ def test_every_region_must_be_lost_in_turn():
     assert C in verdict.observed
 
 
-def test_reads_may_stand_still_alone():
-    made = with_operations(
+def test_read_downtime_alone_violates():
+    record = with_operations(
         IN_TURN[0],
         lambda operation: (
-            replace(operation, result=Result.FAILED, answer=(), code="58C00")
-            if operation.act in (Act.READ, Act.READ_LEDGER) and operation.region == B and 10 < operation.invoked < 45
+            replace(operation, result=Result.FAILED, output=(), code="58C00")
+            if operation.op_type in (Act.READ, Act.READ_LEDGER)
+            and operation.region == B
+            and 10 < operation.invoked < 45
             else operation
         ),
     )
-    verdict = judge_pods_lost(PLAN, [made, *IN_TURN[1:]])
+    verdict = judge_pods_lost(PLAN, [record, *IN_TURN[1:]])
     assert verdict.outcome is VIOLATED
     assert f"reads in {B}" in verdict.observed
     assert len(verdict.findings) == 1
 
 
 class TestSplitBrain:
-    def test_a_write_acknowledged_in_the_isolated_region(self):
-        split = outage(OutageMode.ISOLATION, away={A: (0, 0), B: FAILOVER, C: FAILOVER})
+    def test_minority_acknowledges_write(self):
+        split = outage(OutageMode.ISOLATION, downtime={A: (0, 0), B: FAILOVER, C: FAILOVER})
         verdict = judge_no_split_brain(PLAN, [split])
         assert verdict.outcome is VIOLATED
         assert "acknowledged" in verdict.observed
 
-    def test_a_write_that_hung_until_the_healing(self):
+    def test_allows_write_acknowledged_after_healing(self):
         def hang(operation):
-            if operation.region == A and operation.act is Act.APPEND and 30 < operation.invoked < 30.6:
+            if operation.region == A and operation.op_type is Act.APPEND and 30 < operation.invoked < 30.6:
                 return replace(operation, result=Result.OK, completed=51.0)
             return operation
 
         assert judge_no_split_brain(PLAN, [with_operations(ISOLATED, hang)]).outcome is MET
 
-    def test_a_pod_that_stays_ready(self):
-        ready = replace(ISOLATED, sights=tuple(replace(sight, ready=True) for sight in ISOLATED.sights))
+    def test_pod_stays_ready(self):
+        ready = replace(ISOLATED, readiness=tuple(replace(sample, ready=True) for sample in ISOLATED.readiness))
         verdict = judge_no_split_brain(PLAN, [ready])
         assert verdict.outcome is VIOLATED
         assert "still ready" in verdict.observed
 
-    def test_nobody_tried(self):
-        idle = with_operations(ISOLATED, silent(A, EFFECTIVE, HEALED))
+    def test_no_write_attempted(self):
+        idle = with_operations(ISOLATED, drop_operations(A, EFFECTIVE, HEALED))
         assert judge_no_split_brain(PLAN, [idle]).outcome is INCONCLUSIVE
 
-    def test_nobody_was_ever_served_there(self):
-        idle = with_operations(ISOLATED, silent(A, 0, BEGUN))
+    def test_no_baseline(self):
+        idle = with_operations(ISOLATED, drop_operations(A, 0, BEGUN))
         assert judge_no_split_brain(PLAN, [idle]).outcome is INCONCLUSIVE
 
     @pytest.mark.parametrize(("since", "until"), [(0, BEGUN), (EFFECTIVE, HEALED)])
-    def test_readiness_was_not_seen(self, since, until):
-        blind = replace(ISOLATED, sights=tuple(s for s in ISOLATED.sights if not since <= s.at < until))
-        assert judge_no_split_brain(PLAN, [blind]).outcome is INCONCLUSIVE
+    def test_readiness_not_sampled(self, since, until):
+        unsampled = replace(ISOLATED, readiness=tuple(s for s in ISOLATED.readiness if not since <= s.at < until))
+        assert judge_no_split_brain(PLAN, [unsampled]).outcome is INCONCLUSIVE
 
 
-class TestReturn:
-    def test_not_whole_in_time(self):
+class TestRejoin:
+    def test_budget_exceeded(self):
         late = without(ISOLATED, Moment.WHOLE)
-        assert judge_rejoin(quick(rejoin=10), [late]).outcome is VIOLATED
-        assert judge_rejoin(quick(rejoin=1), [ISOLATED]).outcome is VIOLATED
+        assert judge_rejoin(with_budgets(rejoin=10), [late]).outcome is VIOLATED
+        assert judge_rejoin(with_budgets(rejoin=1), [ISOLATED]).outcome is VIOLATED
 
-    def test_a_pod_that_was_told_to_end_and_does_not_take_part_again(self):
-        stays_away = without(outage(OutageMode.SHUTDOWN), Moment.WHOLE)
-        assert judge_rejoin(quick(rejoin=10), [ISOLATED, stays_away]).outcome is VIOLATED
+    def test_no_rejoin_after_shutdown(self):
+        unrecovered = without(outage(OutageMode.SHUTDOWN), Moment.WHOLE)
+        assert judge_rejoin(with_budgets(rejoin=10), [ISOLATED, unrecovered]).outcome is VIOLATED
 
-    def test_watched_too_shortly(self):
+    def test_observation_too_short(self):
         assert judge_rejoin(PLAN, [without(ISOLATED, Moment.WHOLE)]).outcome is INCONCLUSIVE
 
-    def test_a_database_that_is_not_whole_in_time_is_told_even_if_nobody_can_read_it(self):
-        unreadable = Gap("", "reads of everything", "session is read-only", ("finals",))
+    def test_budget_exceeded_without_final_reads(self):
+        unreadable = Gap("", "final reads", "session is read-only", ("finals",))
         broken = replace(without(ISOLATED, Moment.WHOLE), gaps=(unreadable,))
-        assert judge_rejoin(quick(rejoin=1), [broken]).outcome is VIOLATED
+        assert judge_rejoin(with_budgets(rejoin=1), [broken]).outcome is VIOLATED
 
-    def test_regions_that_end_with_different_data(self):
+    def test_divergent_regions(self):
         first, *others = ISOLATED.finals
-        divergent = replace(ISOLATED, finals=(replace(first, answer=first.answer[:-5]), *others))
+        divergent = replace(ISOLATED, finals=(replace(first, output=first.output[:-5]), *others))
         assert judge_rejoin(PLAN, [divergent]).outcome is VIOLATED
 
-    def test_a_region_that_was_not_read_in_the_end(self):
+    def test_missing_final_read(self):
         assert judge_rejoin(PLAN, [replace(ISOLATED, finals=ISOLATED.finals[1:])]).outcome is INCONCLUSIVE
 
-    def test_clients_that_are_not_served_in_the_returned_region(self):
-        idle = with_operations(ISOLATED, silent(A, HEALED))
+    def test_restored_region_is_idle(self):
+        idle = with_operations(ISOLATED, drop_operations(A, HEALED))
         assert judge_rejoin(PLAN, [idle]).outcome is INCONCLUSIVE
 
-    def test_a_return_that_others_notice_is_remarked(self):
-        rough = outage(OutageMode.ISOLATION, away={A: MEANWHILE, B: (50.5, 56.0)})
-        verdict = judge_rejoin(PLAN, [rough])
+    def test_stall_during_rejoin(self):
+        stalled = outage(OutageMode.ISOLATION, downtime={A: MEANWHILE, B: (50.5, 56.0)})
+        verdict = judge_rejoin(PLAN, [stalled])
         assert verdict.outcome is MET
-        assert any("stood still" in warning for warning in verdict.warnings)
-        assert judge_rejoin(quick(rto=5), [rough]).outcome is VIOLATED
+        assert any("stalled for" in warning for warning in verdict.warnings)
+        assert judge_rejoin(with_budgets(rto=5), [stalled]).outcome is VIOLATED
 
 
-class TestNothingLost:
-    def lose(self, made, count=1):
-        return replace(made, finals=tuple(replace(final, answer=final.answer[count:]) for final in made.finals))
+class TestDurability:
+    def lose(self, record, count=1):
+        return replace(record, finals=tuple(replace(final, output=final.output[count:]) for final in record.finals))
 
-    def test_an_acknowledged_write_is_gone(self):
+    def test_lost_write(self):
         verdict = judge_nothing_lost(PLAN, [*IN_TURN, self.lose(ISOLATED)])
         assert verdict.outcome is VIOLATED
         assert "acknowledged" in verdict.observed
         assert "lost write" in verdict.observed
 
-    def test_a_later_outage_loses_what_survived_its_own(self):
+    def test_write_lost_in_later_outage(self):
         first, *others = IN_TURN
-        again = [replace(final, answer=final.answer[3:]) for final in first.finals]
-        later = [replace(f, invoked=f.invoked + 100, completed=f.completed + 100) for f in again]
+        rereads = [replace(final, output=final.output[3:]) for final in first.finals]
+        later = [replace(f, invoked=f.invoked + 100, completed=f.completed + 100) for f in rereads]
         second = replace(others[0], rereads=tuple(later))
         assert judge_nothing_lost(PLAN, [first, others[0]]).outcome is MET
         verdict = judge_nothing_lost(PLAN, [first, second])
@@ -360,36 +379,36 @@ class TestNothingLost:
         assert judge_nothing_lost(PLAN, [replace(ISOLATED, finals=())]).outcome is INCONCLUSIVE
 
     def test_no_writes(self):
-        idle = with_operations(ISOLATED, lambda operation: None if operation.act is Act.APPEND else operation)
+        idle = with_operations(ISOLATED, lambda operation: None if operation.op_type is Act.APPEND else operation)
         assert judge_nothing_lost(PLAN, [idle]).outcome is not MET
 
 
 class TestTwoRegions:
-    def test_the_return_of_one_suffices(self):
-        assert judge_two_regions(PLAN, [one_first(52.0)], DATABASE).outcome is MET
+    def test_resumes_with_one_region_restored(self):
+        assert judge_two_regions(PLAN, [staged_recovery(52.0)], DATABASE).outcome is MET
 
-    def test_it_takes_the_return_of_both(self):
-        late = one_first(62.0)
-        assert judge_two_regions(quick(rejoin=5), [late], DATABASE).outcome is VIOLATED
+    def test_resumes_only_with_both_restored(self):
+        late = staged_recovery(62.0)
+        assert judge_two_regions(with_budgets(rejoin=5), [late], DATABASE).outcome is VIOLATED
         assert judge_two_regions(PLAN, [late], DATABASE).outcome is INCONCLUSIVE
 
-    def test_a_write_without_majority(self):
-        alone = outage(OutageMode.POWER, (A, B), away={A: MEANWHILE, B: MEANWHILE})
-        verdict = judge_two_regions(PLAN, [alone], DATABASE)
+    def test_write_without_quorum(self):
+        sample = outage(OutageMode.POWER, (A, B), downtime={A: MEANWHILE, B: MEANWHILE})
+        verdict = judge_two_regions(PLAN, [sample], DATABASE)
         assert verdict.outcome is VIOLATED
         assert f"writes in {C}" in verdict.observed
 
-    def test_service_does_not_return(self):
-        dead = outage(OutageMode.POWER, (A, B), away=dict.fromkeys(REGIONS, (10.2, 99.0)))
-        assert judge_two_regions(quick(rejoin=5), [dead], DATABASE).outcome is VIOLATED
-        assert judge_two_regions(PLAN, [dead], DATABASE).outcome is INCONCLUSIVE
+    def test_service_does_not_resume(self):
+        unavailable = outage(OutageMode.POWER, (A, B), downtime=dict.fromkeys(REGIONS, (10.2, 99.0)))
+        assert judge_two_regions(with_budgets(rejoin=5), [unavailable], DATABASE).outcome is VIOLATED
+        assert judge_two_regions(PLAN, [unavailable], DATABASE).outcome is INCONCLUSIVE
 
-    def test_data_does_not_return(self):
-        lost = replace(TWO, finals=tuple(replace(final, answer=final.answer[:-1]) for final in TWO.finals))
+    def test_data_loss(self):
+        lost = replace(TWO, finals=tuple(replace(final, output=final.output[:-1]) for final in TWO.finals))
         assert judge_two_regions(PLAN, [lost], DATABASE).outcome is VIOLATED
 
-    def test_nobody_tried_meanwhile(self):
-        idle = with_operations(TWO, silent(C, EFFECTIVE, HEALED))
+    def test_no_write_attempted(self):
+        idle = with_operations(TWO, drop_operations(C, EFFECTIVE, HEALED))
         assert judge_two_regions(PLAN, [idle], DATABASE).outcome is INCONCLUSIVE
 
     @pytest.mark.parametrize(
@@ -400,12 +419,12 @@ class TestTwoRegions:
             ((), INCONCLUSIVE),
         ],
     )
-    def test_of_four_regions_two_can_be_a_majority(self, voters, outcome):
+    def test_two_of_four_regions_can_hold_quorum(self, voters, outcome):
         plan = replace(PLAN, regions=(*PLAN.regions, replace(PLAN.regions[0], name="eu-west-1")))
         replicas = tuple(Replica(f"{number}", region, True) for number, region in enumerate(voters))
         placement = (Placement("range 1", "meta", replicas, system=True),) if voters else ()
         database = replace(DATABASE, engine="cockroachdb", placement=placement)
-        served = outage(OutageMode.POWER, (A, B), away={A: MEANWHILE, B: MEANWHILE})
+        served = outage(OutageMode.POWER, (A, B), downtime={A: MEANWHILE, B: MEANWHILE})
         assert judge_two_regions(plan, [served], database).outcome is outcome
 
 
@@ -423,76 +442,78 @@ class TestPodOfEachRegion:
         replicas = tuple(Replica(node, node[:-2], True) for node in nodes)
         return replace(self.NINE, placement=(Placement("range 1", "system", replicas),))
 
-    def test_with_a_quorum_service_returns_as_after_any_failover(self):
+    def test_rto_applies_with_quorum(self):
         kept = self.placed(f"{A}-0", f"{B}-1", f"{C}-2")
-        assert judge_pod_each(quick(rto=15), [EACH], kept).outcome is MET
-        assert judge_pod_each(quick(rto=5), [EACH], kept).outcome is VIOLATED
+        assert judge_pod_each(with_budgets(rto=15), [EACH], kept).outcome is MET
+        assert judge_pod_each(with_budgets(rto=5), [EACH], kept).outcome is VIOLATED
 
-    def test_without_a_quorum_it_returns_with_the_pods(self):
+    def test_rejoin_budget_applies_without_quorum(self):
         lost = self.placed(f"{A}-0", f"{B}-0", f"{C}-2")
-        verdict = judge_pod_each(quick(rto=5, rejoin=15), [EACH], lost)
+        verdict = judge_pod_each(with_budgets(rto=5, rejoin=15), [EACH], lost)
         assert verdict.outcome is MET
         assert "range 1 of system" in verdict.observed
-        assert judge_pod_each(quick(rejoin=5), [EACH], lost).outcome is VIOLATED
+        assert judge_pod_each(with_budgets(rejoin=5), [EACH], lost).outcome is VIOLATED
 
-    def test_nobody_knows_where_replicas_are(self):
+    def test_unknown_placement(self):
         assert judge_pod_each(PLAN, [EACH], replace(DATABASE, placement=())).outcome is INCONCLUSIVE
 
-    def test_data_is_lost(self):
-        lost = replace(EACH, finals=tuple(replace(final, answer=final.answer[:-1]) for final in EACH.finals))
+    def test_data_loss(self):
+        lost = replace(EACH, finals=tuple(replace(final, output=final.output[:-1]) for final in EACH.finals))
         assert judge_pod_each(PLAN, [lost], DATABASE).outcome is VIOLATED
 
 
-@pytest.mark.parametrize(("judge", "made"), [(judge_control_plane, CONTROL_PLANE), (judge_routing, ROUTING)])
-class TestBystanders:
-    def test_clients_that_asked_and_waited(self, judge, made):
-        stalled = with_operations(made, waiting(B, 20, 26))
+@pytest.mark.parametrize(("judge", "record"), [(judge_control_plane, CONTROL_PLANE), (judge_routing, ROUTING)])
+class TestControlPlanes:
+    def test_stall(self, judge, record):
+        stalled = with_operations(record, stall(B, 20, 26))
         verdict = judge(PLAN, [stalled])
         assert verdict.outcome is VIOLATED
-        assert "s of waiting" in verdict.observed
+        assert "stalled for" in verdict.observed
 
-    def test_clients_that_did_not_ask_for_a_moment(self, judge, made):
-        assert judge(PLAN, [with_operations(made, silent(B, 20, 21.5, Act.READ))]).outcome is MET
+    def test_allows_short_idle_period(self, judge, record):
+        assert judge(PLAN, [with_operations(record, drop_operations(B, 20, 21.5, Act.READ))]).outcome is MET
 
-    def test_clients_that_were_refused_again_and_again_waited_all_the_time(self, judge, made):
+    def test_repeated_failures_count_as_stall(self, judge, record):
         refused = {"result": Result.FAILED, "code": "40001"}
-        failing = with_operations(made, lambda o: replace(o, **refused) if o.region == B and 20 < o.invoked < 25 else o)
+        failing = with_operations(
+            record, lambda o: replace(o, **refused) if o.region == B and 20 < o.invoked < 25 else o
+        )
         assert judge(PLAN, [failing]).outcome is VIOLATED
 
-    def test_clients_whose_process_stood_still(self, judge, made):
-        verdict = judge(PLAN, [with_operations(made, silent(B, 20, 26))])
+    def test_long_idle_period_is_inconclusive(self, judge, record):
+        verdict = judge(PLAN, [with_operations(record, drop_operations(B, 20, 26))])
         assert verdict.outcome is INCONCLUSIVE
-        assert "clients asked nothing for" in verdict.observed
+        assert "clients were idle for" in verdict.observed
 
-    def test_a_broken_session(self, judge, made):
+    def test_broken_session(self, judge, record):
         broken = with_operations(
-            made,
+            record,
             lambda o: replace(o, result=Result.UNKNOWN, code="08006") if o.invoked == 20.0 and o.region == B else o,
         )
         verdict = judge(PLAN, [broken])
         assert verdict.outcome is VIOLATED
         assert "sessions in" in verdict.observed
 
-    def test_a_database_that_stalls_anyway(self, judge, made):
-        rough = with_operations(made, waiting(B, 2, 7))
-        assert judge(PLAN, [rough]).outcome is INCONCLUSIVE
+    def test_stall_in_baseline(self, judge, record):
+        stalled = with_operations(record, stall(B, 2, 7))
+        assert judge(PLAN, [stalled]).outcome is INCONCLUSIVE
 
-    def test_regions_that_do_not_answer_each_other(self, judge, made):
-        lossy = tuple(PathSample(s.at, s.source, s.target, s.answered and not 20 < s.at < 30) for s in made.paths)
-        assert judge(PLAN, [replace(made, paths=lossy)]).outcome is VIOLATED
+    def test_probe_loss(self, judge, record):
+        lossy = tuple(PathSample(s.at, s.source, s.target, s.answered and not 20 < s.at < 30) for s in record.paths)
+        assert judge(PLAN, [replace(record, paths=lossy)]).outcome is VIOLATED
 
-    def test_a_write_that_was_merely_in_vain(self, judge, made):
-        tried = {
-            "act": Act.COMPARE_AND_SET,
+    def test_allows_precondition_failures(self, judge, record):
+        fields = {
+            "op_type": Act.COMPARE_AND_SET,
             "key": "r",
             "value": (1, 2),
             "result": Result.FAILED,
             "message": "mismatch",
         }
-        vain = with_operations(
-            made, lambda o: replace(o, **tried) if o.act is Act.READ and not int(o.invoked) % 4 else o
+        declined = with_operations(
+            record, lambda o: replace(o, **fields) if o.op_type is Act.READ and not int(o.invoked) % 4 else o
         )
-        assert judge(PLAN, [vain]).outcome is MET
+        assert judge(PLAN, [declined]).outcome is MET
 
 
 class TestRestarts:
@@ -504,24 +525,24 @@ class TestRestarts:
             (pod(A), pod(B, started="2026-11-22T11:00:00Z"), pod(C)),
         ],
     )
-    def test_a_pod_of_a_healthy_region_is_another(self, after):
+    def test_restart_in_healthy_region(self, after):
         verdict = judge_no_restarts(PLAN, [replace(ISOLATED, after=after)])
         assert verdict.outcome is VIOLATED
         assert B in verdict.observed
 
-    def test_pods_of_the_lost_region_may_be_new(self):
+    def test_allows_restart_in_target_region(self):
         assert judge_no_restarts(PLAN, [replace(ISOLATED, after=(pod(A, uid="2"), pod(B), pod(C)))]).outcome is MET
 
     @pytest.mark.parametrize("field", ["before", "after"])
-    def test_pods_were_not_seen(self, field):
+    def test_pods_not_listed(self, field):
         assert judge_no_restarts(PLAN, [replace(ISOLATED, **{field: (pod(A), pod(B))})]).outcome is INCONCLUSIVE
 
 
 class TestPrimaryRegion:
-    def test_it_was_never_lost(self):
+    def test_primary_never_targeted(self):
         assert judge_primary_lost(PLAN, [replace(ISOLATED, primary=B)], DATABASE).outcome is INCONCLUSIVE
 
-    def test_writes_that_wait_for_nobody(self):
+    def test_asynchronous_replication(self):
         assert judge_primary_lost(PLAN, [ISOLATED], replace(DATABASE, synchronous=False)).outcome is VIOLATED
         assert judge_primary_lost(PLAN, [ISOLATED], replace(DATABASE, synchronous=None)).outcome is INCONCLUSIVE
 
@@ -535,10 +556,10 @@ class TestPrimaryRegion:
             ((), True, INCONCLUSIVE),
         ],
     )
-    def test_the_goal_of_a_real_one(self, goals, accepts, outcome):
+    def test_cockroachdb_survival_goal(self, goals, accepts, outcome):
         plan = replace(PLAN, database=replace(PLAN.database, must_survive=("bank",)))
-        told = replace(DATABASE, engine="cockroachdb", synchronous=None, goals=goals, accepts_region=accepts)
-        assert judge_primary_lost(plan, [ISOLATED], told).outcome is outcome
+        database = replace(DATABASE, engine="cockroachdb", synchronous=None, goals=goals, accepts_region=accepts)
+        assert judge_primary_lost(plan, [ISOLATED], database).outcome is outcome
 
 
 @pytest.mark.parametrize(
@@ -552,22 +573,22 @@ class TestPrimaryRegion:
         (PodEnd(A, "cockroachdb-0", 0.5, None, 0.0), VIOLATED),
     ],
 )
-def test_how_a_pod_ends(end, outcome):
+def test_pod_termination(end, outcome):
     assert judge_shutdown(PLAN, [replace(SHUTDOWN, ends=(end,))]).outcome is outcome
 
 
-def test_only_pods_that_were_told_to_end_are_asked_how_they_did():
+def test_shutdown_ignores_other_modes():
     assert judge_shutdown(PLAN, IN_TURN).outcome is INCONCLUSIVE
     assert judge_shutdown(PLAN, [SHUTDOWN, *IN_TURN]).outcome is MET
 
 
-class TestServedElsewhere:
-    def test_not_served_by_others(self):
-        alone = [outage(lost=(region,)) for region in REGIONS]
-        verdict = judge_served_elsewhere(PLAN, alone)
+class TestClientFailover:
+    def test_no_failover(self):
+        sample = [outage(lost=(region,)) for region in REGIONS]
+        verdict = judge_served_elsewhere(PLAN, sample)
         assert verdict.outcome is VIOLATED
         assert len(verdict.findings) == 6
 
-    def test_nobody_tried(self):
-        idle = [with_operations(IN_TURN[0], silent(A, EFFECTIVE, HEALED)), *IN_TURN[1:]]
+    def test_no_operation_attempted(self):
+        idle = [with_operations(IN_TURN[0], drop_operations(A, EFFECTIVE, HEALED)), *IN_TURN[1:]]
         assert judge_served_elsewhere(PLAN, idle).outcome is INCONCLUSIVE

@@ -1,4 +1,4 @@
-"""A partition that probes cross proves nothing, neither for nor against the database."""
+"""A partition that probes cross makes the verdict inconclusive."""
 
 import pytest
 
@@ -10,7 +10,7 @@ from tests.unit.analysis.survival.outage_samples import PLAN, outage
 
 
 @pytest.mark.parametrize("judge", [judge_isolation, judge_no_split_brain])
-def test_a_partition_without_effect_is_inconclusive(judge):
-    verdict = judge(PLAN, [outage(OutageMode.ISOLATION, away={}, paths=outage().paths)])
+def test_leaking_partition_is_inconclusive(judge):
+    verdict = judge(PLAN, [outage(OutageMode.ISOLATION, downtime={}, paths=outage().paths)])
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "TCP probes crossed it" in verdict.observed

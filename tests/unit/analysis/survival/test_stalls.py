@@ -1,4 +1,4 @@
-"""Waiting counts from the question on, and silence where nobody asks."""
+"""Measurement of stalls and idle periods."""
 
 from __future__ import annotations
 
@@ -8,33 +8,33 @@ from analysis.history.operation import Act, Operation, Result
 from analysis.survival.stalls import longest_silence, longest_wait
 
 
-def asked(*operations):
-    """Operations from (invoked, completed, acknowledged), by time of completion."""
-    made = [
-        Operation(n, n, "east", Act.READ, "r", (), (), invoked, completed, Result.OK if well else Result.FAILED)
-        for n, (invoked, completed, well) in enumerate(operations)
+def build_history(*operations):
+    """Build operations from (invoked, completed, acknowledged), sorted by completion."""
+    history = [
+        Operation(n, n, "east", Act.READ, "r", (), (), invoked, completed, Result.OK if ok else Result.FAILED)
+        for n, (invoked, completed, ok) in enumerate(operations)
     ]
-    return sorted(made, key=lambda operation: operation.completed)
+    return sorted(history, key=lambda operation: operation.completed)
 
 
 @pytest.mark.parametrize(
-    ("operations", "wait"),
+    ("operations", "stall"),
     [
-        ([(1, 1.5, True), (8, 8.5, True)], 0.5),  # nobody asked in between
-        ([(1, 1.5, True), (2, 8.5, True)], 6.5),  # somebody did
-        ([(1, 7, True), (2, 3, True)], 4),  # another one was answered in between
-        ([(1, 1.5, True), (2, 2.1, False), (5, 5.1, False), (6, 6.5, True)], 4.5),  # refused is not answered
-        ([(1, 1.5, True), (6, 20, True)], 4),  # until it is over
-        ([(-3, 2, True)], 2),  # from the beginning
+        ([(1, 1.5, True), (8, 8.5, True)], 0.5),  # idle time does not count
+        ([(1, 1.5, True), (2, 8.5, True)], 6.5),  # pending time does
+        ([(1, 7, True), (2, 3, True)], 4),  # another client's success splits the stall
+        ([(1, 1.5, True), (2, 2.1, False), (5, 5.1, False), (6, 6.5, True)], 4.5),  # failures do not end it
+        ([(1, 1.5, True), (6, 20, True)], 4),  # truncated at the end of the window
+        ([(-3, 2, True)], 2),  # truncated at its start
         ([], 0),
     ],
 )
-def test_the_longest_wait(operations, wait):
-    assert longest_wait(asked(*operations), 0, 10) == pytest.approx(wait)
+def test_longest_stall(operations, stall):
+    assert longest_wait(build_history(*operations), 0, 10) == pytest.approx(stall)
 
 
 @pytest.mark.parametrize(
-    ("operations", "silence"),
+    ("operations", "idle"),
     [
         ([], 10),
         ([(0, 10, True)], 0),
@@ -43,5 +43,5 @@ def test_the_longest_wait(operations, wait):
         ([(-5, -1, True), (11, 12, True)], 10),
     ],
 )
-def test_the_longest_silence(operations, silence):
-    assert longest_silence(asked(*operations), 0, 10) == pytest.approx(silence)
+def test_longest_idle(operations, idle):
+    assert longest_silence(build_history(*operations), 0, 10) == pytest.approx(idle)

@@ -1,4 +1,4 @@
-"""A database in memory that regions can be taken away from, with all that an experiment asks of an environment."""
+"""In-memory test doubles for the database, fault injector and monitor of an outage experiment."""
 
 from __future__ import annotations
 
@@ -25,82 +25,84 @@ PLAN = replace(aws_calico("double").plan, budgets=BUDGETS)
 REGIONS = tuple(region.name for region in PLAN.regions)
 EAST, CENTRE, WEST = REGIONS
 FAILOVER_S = 0.1
-GONE = frozenset({OutageMode.PODS, OutageMode.POWER, OutageMode.HANG, OutageMode.POD_EACH})
-CUT = frozenset({OutageMode.ISOLATION, OutageMode.ONE_WAY})
+PROCESS_FAILURES = frozenset({OutageMode.PODS, OutageMode.POWER, OutageMode.HANG, OutageMode.POD_EACH})
+PARTITIONS = frozenset({OutageMode.ISOLATION, OutageMode.ONE_WAY})
 
 
 class MemoryDatabase:
-    """One primary, and a majority that it needs. `quirks` name what it does wrong."""
+    """A single-primary database that needs a quorum of regions. `defects` selects incorrect behaviours."""
 
     engine = "postgresql"
     limits = Limits(failover=timedelta(seconds=0.5), settle=timedelta(seconds=0.3), give_up=timedelta(seconds=0.05))
 
-    def __init__(self, *quirks: str) -> None:
-        self.quirks = frozenset(quirks)
-        self.gone: set[str] = set()
-        self.cut: set[str] = set()
+    def __init__(self, *defects: str) -> None:
+        self.defects = frozenset(defects)
+        self.down: set[str] = set()
+        self.isolated: set[str] = set()
         self.primary = REGIONS[0]
         self.closed_until = 0.0
-        self.harmed = False
+        self.faulted = False
         self.lock = threading.Lock()
         self.tables: dict[str, list[int]] = {}
         self.reads: Counter[str] = Counter()
 
     def prepare(self, keys) -> str:
         self.tables = {key: [BANK_BALANCE] * BANK_ACCOUNTS if key.startswith("bank") else [] for key in keys}
-        return "nothing demands that they survive" if "plain" in self.quirks else ""
+        return "no survival goal is set" if "plain" in self.defects else ""
 
     def clear(self) -> None:
         self.tables = {}
 
     def whole(self) -> str:
-        if "never whole again" in self.quirks and self.harmed:
+        if "never recovers" in self.defects and self.faulted:
             return "1 of 3 members does not stream"
-        return "" if not self.gone | self.cut else "not all members stream"
+        return "" if not self.down | self.isolated else "not all members stream"
 
     def primary_region(self) -> str:
         return self.primary
 
     def sight(self, region):
-        well = region not in self.gone and (region not in self.cut or "keeps ready" in self.quirks) and self.majority
+        healthy = (
+            region not in self.down and (region not in self.isolated or "stays ready" in self.defects) and self.majority
+        )
         role = "primary" if region == self.primary else "replica"
-        return (NodeSight(time.monotonic(), region, "cockroachdb-0", well, role),)
+        return (NodeSight(time.monotonic(), region, "cockroachdb-0", healthy, role),)
 
     @property
     def majority(self) -> bool:
-        return 2 * len(self.gone | self.cut) < len(REGIONS)
+        return 2 * len(self.down | self.isolated) < len(REGIONS)
 
     def lose(self, mode: OutageMode, regions) -> None:
         with self.lock:
-            self.harmed = self.harmed or mode in GONE | CUT
-            self.gone |= set(regions) if mode in GONE else set()
-            self.cut |= set(regions) if mode in CUT else set()
-            if self.primary in self.gone | self.cut and self.majority:
-                self.primary = next(region for region in REGIONS if region not in self.gone | self.cut)
+            self.faulted = self.faulted or mode in PROCESS_FAILURES | PARTITIONS
+            self.down |= set(regions) if mode in PROCESS_FAILURES else set()
+            self.isolated |= set(regions) if mode in PARTITIONS else set()
+            if self.primary in self.down | self.isolated and self.majority:
+                self.primary = next(region for region in REGIONS if region not in self.down | self.isolated)
                 self.closed_until = time.monotonic() + FAILOVER_S
                 ledgers = [table for key, table in self.tables.items() if key.startswith("ledger") and table]
-                if "loses what was acknowledged" in self.quirks:
+                if "loses recent writes" in self.defects:
                     del ledgers[-1][-3:]
-                if "loses what is old" in self.quirks and len(ledgers) > 1:
+                if "loses old writes" in self.defects and len(ledgers) > 1:
                     del ledgers[0][:3]
 
     def restore(self, *regions: str) -> None:
         with self.lock:
-            self.gone -= set(regions or REGIONS)
-            self.cut -= set(regions or REGIONS)
+            self.down -= set(regions or REGIONS)
+            self.isolated -= set(regions or REGIONS)
 
     def serves(self, region: str) -> bool:
-        if region == WEST and "tires of the west" in self.quirks and self.reads[region] >= QUICK.enough:
+        if region == WEST and "west stalls" in self.defects and self.reads[region] >= QUICK.enough:
             return False
-        if region == WEST and "shuts the west out" in self.quirks and self.harmed:
+        if region == WEST and "west stays down" in self.defects and self.faulted:
             return False
-        if region in self.cut and "split brain" in self.quirks:
+        if region in self.isolated and "split brain" in self.defects:
             return True
-        return self.majority and region not in self.cut and time.monotonic() >= self.closed_until
+        return self.majority and region not in self.isolated and time.monotonic() >= self.closed_until
 
     def connect(self, region: str, *, within: timedelta) -> MemorySession:
         if not self.serves(region):
-            raise SessionError(f"nobody in {region} takes writes", "57P03")
+            raise SessionError(f"no node in {region} accepts writes", "57P03")
         return MemorySession(self, region)
 
     def close(self) -> None:
@@ -114,44 +116,44 @@ class MemorySession:
         self.node = f"cockroachdb-0.{database.primary}"
         self._primary = database.primary
 
-    def run(self, act: Act, key: str, value: tuple[int, ...], *, within: timedelta) -> Answer:
+    def run(self, op_type: Act, key: str, value: tuple[int, ...], *, within: timedelta) -> Answer:
         database = self.database
         with database.lock:
             if self._primary == database.primary and database.serves(self.region):
-                database.reads[self.region] += act in READS
-                return self._do(act, database.tables[key], value)
-        time.sleep(within.total_seconds())  # as long as a client waits for an answer that does not come
+                database.reads[self.region] += op_type in READS
+                return self._do(op_type, database.tables[key], value)
+        time.sleep(within.total_seconds())  # simulates the client timeout
         return Answer(Result.UNKNOWN, message="no answer", broken=True)
 
-    def _do(self, act: Act, table: list[int], value: tuple[int, ...]) -> Answer:
-        answer: tuple[int, ...] = ()
-        if act is Act.APPEND:
+    def _do(self, op_type: Act, table: list[int], value: tuple[int, ...]) -> Answer:
+        output: tuple[int, ...] = ()
+        if op_type is Act.APPEND:
             table.append(value[0])
-        elif act is Act.TRANSFER:
+        elif op_type is Act.TRANSFER:
             source, target, amount = value
             if table[source] < amount:
                 return Answer(Result.FAILED, message="insufficient", node=self.node)
             table[source] -= amount
             table[target] += amount
-        elif act is Act.WRITE:
+        elif op_type is Act.WRITE:
             table[:] = value
-        elif act is Act.COMPARE_AND_SET:
+        elif op_type is Act.COMPARE_AND_SET:
             if table != [value[0]]:
                 return Answer(Result.FAILED, message="mismatch", node=self.node)
             table[:] = [value[1]]
-        elif act is Act.INCREMENT:
+        elif op_type is Act.INCREMENT:
             table[:] = [(table or [0])[0] + 1]
-            answer = tuple(table)
+            output = tuple(table)
         else:
-            answer = tuple(table)
-        return Answer(Result.OK, answer, node=self.node)
+            output = tuple(table)
+        return Answer(Result.OK, output, node=self.node)
 
     def close(self) -> None:
         pass
 
 
 class MemoryOutages:
-    """Takes regions from a database in memory; `broken` names what raises an error instead."""
+    """Injects faults into a MemoryDatabase. If `broken` is set, it is raised after the injection."""
 
     modes: ClassVar = frozenset(OutageMode)
 
@@ -159,10 +161,10 @@ class MemoryOutages:
         self.database = database
         self.broken = broken
         self.log: list[str] = []
-        self.patience = timedelta(0)
+        self.ttl = timedelta(0)
 
     def begin(self, order):
-        self.patience = order.within
+        self.ttl = order.within
         self.log.append(f"begin {order.mode.value} {','.join(order.regions)}")
         self.database.lose(order.mode, order.regions)
         if self.broken is not None:
@@ -183,23 +185,23 @@ class MemoryOutages:
 
 
 class MemoryLookout:
-    """Sees what the database says of itself, and a network that is cut where the database is."""
+    """Derives readiness and network samples from the state of a MemoryDatabase."""
 
     def __init__(self, database: MemoryDatabase) -> None:
         self._database = database
-        self._over = threading.Event()
-        self._seen = Seen()
-        self._thread = threading.Thread(target=self._look)
+        self._stopped = threading.Event()
+        self._samples = Seen()
+        self._thread = threading.Thread(target=self._sample)
 
     def start(self) -> Seen:
-        self._over.clear()
-        self._seen = Seen()
-        self._thread = threading.Thread(target=self._look)
+        self._stopped.clear()
+        self._samples = Seen()
+        self._thread = threading.Thread(target=self._sample)
         self._thread.start()
-        return self._seen
+        return self._samples
 
     def stop(self) -> None:
-        self._over.set()
+        self._stopped.set()
         if self._thread.ident is not None:
             self._thread.join()
 
@@ -213,21 +215,25 @@ class MemoryLookout:
         )
 
     def logs(self):
-        told = {f"{region}.cockroachdb-0": f"{region} waits for a leader\n" for region in REGIONS}
-        return {**told, f"{WEST}.database-store-0": ProbeError("its container has not started")}
+        tails = {f"{region}.cockroachdb-0": f"{region} waits for a leader\n" for region in REGIONS}
+        return {**tails, f"{WEST}.database-store-0": ProbeError("its container has not started")}
 
-    def _look(self) -> None:
-        while not self._over.wait(0.02):
-            now, cut = time.monotonic(), self._database.cut
+    def _sample(self) -> None:
+        while not self._stopped.wait(0.02):
+            now, isolated = time.monotonic(), self._database.isolated
             for region in REGIONS:
-                self._seen.sights.extend(self._database.sight(region))
+                self._samples.readiness.extend(self._database.sight(region))
                 for other in REGIONS:
-                    well = region == other or not {region, other} & cut
-                    there = well and other not in self._database.gone
-                    self._seen.names.append(NameSample(now, region, other, "NOERROR" if well else "", int(there)))
+                    healthy = region == other or not {region, other} & isolated
+                    resolves = healthy and other not in self._database.down
+                    self._samples.names.append(
+                        NameSample(now, region, other, "NOERROR" if healthy else "", int(resolves))
+                    )
                     if other != region:
-                        self._seen.paths.append(PathSample(now, region, other, not {region, other} & cut))
-                        self._seen.routes.append(RouteSample(now, region, other, 0 if {region, other} & cut else 3))
+                        self._samples.paths.append(PathSample(now, region, other, not {region, other} & isolated))
+                        self._samples.routes.append(
+                            RouteSample(now, region, other, 0 if {region, other} & isolated else 3)
+                        )
 
 
 QUICK = Timing(
@@ -243,13 +249,13 @@ BUSY = Pace(clients=2, interval=timedelta(milliseconds=4), retry=timedelta(milli
 
 
 def stage(folder, database: MemoryDatabase, outages: MemoryOutages | None = None) -> Stage:
-    """An environment in memory that an experiment can be made in, in less than a second."""
+    """Build an in-memory context in which an experiment takes less than a second."""
     return Stage(
         PLAN, database, "18.6", outages or MemoryOutages(database), MemoryLookout(database), folder, BUSY, QUICK
     )
 
 
-def conduct(experiment, scene: Stage):
-    """Make one outage, with clients of its own."""
-    with Campaign(scene, [experiment]) as campaign:
+def conduct(experiment, context: Stage):
+    """Run one experiment with its own workload."""
+    with Campaign(context, [experiment]) as campaign:
         return campaign.conduct(experiment)

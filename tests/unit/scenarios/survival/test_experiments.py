@@ -1,4 +1,4 @@
-"""Which outages are made: as few as the requirements allow, and only what can be made."""
+"""Selection and caching of outage experiments."""
 
 from __future__ import annotations
 
@@ -15,38 +15,38 @@ from scenarios.survival.experiments import Experiment, Victims, programme, servi
 from scenarios.survival.runner import Unfit
 from tests.unit.scenarios.survival.double import CENTRE, EAST, PLAN, REGIONS, WEST
 
-NEEDED = programme(PLAN, OutageMode, everything=False)
+DEFAULT = programme(PLAN, OutageMode, everything=False)
 PODS = Experiment("pods-east", OutageMode.PODS, region=EAST)
 
 
 @pytest.mark.parametrize("number", range(1, 15))
-def test_every_requirement_of_survival_has_an_outage(number):
-    assert serving(f"DB-SURV-{number:03}", NEEDED)
+def test_every_requirement_has_an_experiment(number):
+    assert serving(f"DB-SURV-{number:03}", DEFAULT)
 
 
-def test_regions_are_lost_one_right_after_the_other():
-    assert [each.name for each in serving("DB-SURV-001", NEEDED)] == [f"pods-{region}" for region in REGIONS]
+def test_regions_fail_in_turn():
+    assert [item.name for item in serving("DB-SURV-001", DEFAULT)] == [f"pods-{region}" for region in REGIONS]
 
 
-def test_names_are_unlike_each_other():
-    names = [each.name for each in programme(PLAN, OutageMode, everything=True)]
+def test_names_are_unique():
+    names = [item.name for item in programme(PLAN, OutageMode, everything=True)]
     assert len(set(names)) == len(names)
 
 
-def test_only_what_can_be_made_is_asked_for():
+def test_omits_unsupported_modes():
     possible = programme(PLAN, {OutageMode.PODS}, everything=True)
-    assert {each.mode for each in possible} == {OutageMode.PODS}
+    assert {item.mode for item in possible} == {OutageMode.PODS}
     assert serving("DB-SURV-002", possible) == ()
 
 
-def test_where_pods_alone_can_be_lost_the_majority_is_taken_away_only_if_all_outages_are_wanted():
-    usual, every = (programme(PLAN, {OutageMode.PODS}, everything=everything) for everything in (False, True))
-    assert serving("DB-SURV-006", usual) == ()
-    assert [each.name for each in serving("DB-SURV-006", every)] == ["pods-two-regions"]
-    assert serving("DB-SURV-001", every) == serving("DB-SURV-001", usual)
+def test_quorum_loss_by_pods_is_opt_in():
+    default, extended = (programme(PLAN, {OutageMode.PODS}, everything=everything) for everything in (False, True))
+    assert serving("DB-SURV-006", default) == ()
+    assert [item.name for item in serving("DB-SURV-006", extended)] == ["pods-two-regions"]
+    assert serving("DB-SURV-001", extended) == serving("DB-SURV-001", default)
 
 
-def test_whom_it_hits_depends_on_the_primary():
+def test_targets_depend_on_primary():
     two = Experiment("two-regions", OutageMode.POWER, Victims.OTHERS)
     assert two.regions(PLAN, CENTRE) == (EAST, WEST)
     assert len(two.regions(aws_calico("large", regions=4).plan, CENTRE)) == 2
@@ -57,51 +57,51 @@ def outage(name, origin=0.0):
     return Outage(name, "postgresql", "17", OutageMode.PODS, (EAST,), EAST, origin, 0.0, (), (), ())
 
 
-def experiments(folder, make, wanted=()):
-    return Experiments(folder, wanted, lambda _experiments: nullcontext(make))
+def experiments(folder, run, selected=()):
+    return Experiments(folder, selected, lambda _experiments: nullcontext(run))
 
 
-def test_an_outage_is_made_once_and_read_by_everybody_else(tmp_path):
-    made = []
+def test_experiment_runs_once(tmp_path):
+    executed = []
 
-    def make(experiment):
-        made.append(experiment.name)
+    def run(experiment):
+        executed.append(experiment.name)
         return outage(experiment.name)
 
-    assert experiments(tmp_path, make).read(PODS) == experiments(tmp_path, make).read(PODS)
-    assert made == ["pods-east"]
+    assert experiments(tmp_path, run).read(PODS) == experiments(tmp_path, run).read(PODS)
+    assert executed == ["pods-east"]
 
 
-def test_all_that_the_run_needs_is_made_when_the_first_is_read(tmp_path):
-    made = []
+def test_first_read_runs_all_experiments(tmp_path):
+    executed = []
 
-    def make(experiment):
-        made.append(experiment.name)
-        if experiment is NEEDED[0]:
+    def run(experiment):
+        executed.append(experiment.name)
+        if experiment is DEFAULT[0]:
             raise OSError("the API refused")
         return outage(experiment.name)
 
-    several = experiments(tmp_path, make, NEEDED[:3])
-    assert several.read(NEEDED[2]).name == NEEDED[2].name
-    assert several.read(NEEDED[1]).name == NEEDED[1].name
-    assert made == [each.name for each in NEEDED[:3]]
+    cache = experiments(tmp_path, run, DEFAULT[:3])
+    assert cache.read(DEFAULT[2]).name == DEFAULT[2].name
+    assert cache.read(DEFAULT[1]).name == DEFAULT[1].name
+    assert executed == [item.name for item in DEFAULT[:3]]
 
 
-def test_what_failed_is_not_tried_again(tmp_path):
+def test_failure_is_not_retried(tmp_path):
     def fail(experiment):
         raise OSError("the API refused")
 
     for _ in range(2):
-        with pytest.raises(RequirementInconclusive, match="pods-east was not made: the API refused"):
+        with pytest.raises(RequirementInconclusive, match="pods-east could not be run: the API refused"):
             experiments(tmp_path, fail).read(PODS)
         fail = outage
 
 
-def test_nothing_more_is_taken_from_an_environment_that_is_not_fit(tmp_path):
-    def unfit(experiment):
-        raise Unfit("the database was not whole")
+def test_failed_precondition_skips_remaining_experiments(tmp_path):
+    def fail_precondition(experiment):
+        raise Unfit("the database was unhealthy")
 
     with pytest.raises(RequirementInconclusive):
-        experiments(tmp_path, unfit).read(PODS)
-    with pytest.raises(RequirementInconclusive, match="was not whole"):
-        experiments(tmp_path, lambda experiment: outage(experiment.name)).read(NEEDED[-1])
+        experiments(tmp_path, fail_precondition).read(PODS)
+    with pytest.raises(RequirementInconclusive, match="was unhealthy"):
+        experiments(tmp_path, lambda experiment: outage(experiment.name)).read(DEFAULT[-1])

@@ -1,4 +1,4 @@
-"""The history of an experiment is on disk before anything is sent, and readable when its writer is gone."""
+"""The write-ahead history file and its recovery after a crash."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from scenarios.survival.history import CUT_SHORT, History, read_history
 OK = Answer(Result.OK, (7,), node="cockroachdb-0.east")
 
 
-def test_what_was_sent_and_never_ended_is_unknown(tmp_path):
+def test_invocation_without_completion_is_indeterminate(tmp_path):
     path = tmp_path / "history.jsonl"
     history = History(path)
     done = history.complete(history.invoke(1, "east", Act.READ_COUNTER, "counter-1", lambda _: ()), OK)
@@ -23,7 +23,7 @@ def test_what_was_sent_and_never_ended_is_unknown(tmp_path):
     assert second.invoked == second.completed
 
 
-def test_a_line_that_was_cut_in_its_middle_is_left_out(tmp_path):
+def test_ignores_truncated_line(tmp_path):
     path = tmp_path / "history.jsonl"
     history = History(path)
     history.invoke(1, "east", Act.WRITE, "register-1", lambda number: (number,))
@@ -33,16 +33,16 @@ def test_a_line_that_was_cut_in_its_middle_is_left_out(tmp_path):
     assert only.result is Result.UNKNOWN
 
 
-def test_success_is_counted_by_region_and_the_scarcest_kind_counts(tmp_path):
+def test_counts_are_minimum_over_regions_and_types(tmp_path):
     history = History(tmp_path / "history.jsonl")
-    for act in (Act.READ, Act.READ, Act.APPEND):
-        history.complete(history.invoke(1, "east", act, "key", lambda _: ()), OK)
+    for op_type in (Act.READ, Act.READ, Act.APPEND):
+        history.complete(history.invoke(1, "east", op_type, "key", lambda _: ()), OK)
     assert history.served(["east"], 0.0) == 1
     assert history.served(["east", "west"], 0.0) == 0
     assert history.tried(["east"], 0.0) == 1
 
 
-def test_who_waits_is_woken_by_what_ends(tmp_path):
+def test_completion_wakes_waiter(tmp_path):
     history = History(tmp_path / "history.jsonl")
     sent = history.invoke(1, "east", Act.APPEND, "ledger", lambda number: (number,))
     Thread(target=history.complete, args=(sent, OK)).start()

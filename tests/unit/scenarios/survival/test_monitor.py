@@ -1,4 +1,4 @@
-"""What a watching agent tells is put on the runner's clock, whole lines only, and it is told when it is over."""
+"""Log collection and parsing of the agent's `watch` stream."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ from tests.unit.scenarios.survival.double import PLAN, REGIONS, MemoryDatabase
 EAST, CENTRE, WEST = REGIONS
 
 
-class ListedPods:
-    """A cluster with a database, its store and a neighbour. One region is silent, and one store has not begun."""
+class FakeCluster:
+    """Lists a database pod, its DCS and an unrelated pod. One region's API and one DCS log are unavailable."""
 
     def __init__(self, region):
         self.region = region
@@ -40,74 +40,74 @@ class ListedPods:
             for name, app in names.items()
         ]
 
-    def text(self, path, *, container, tailLines):  # noqa: N803 - as the API calls it
+    def text(self, path, *, container, tailLines):  # noqa: N803 - the API's parameter name
         if "store" in path and self.region == CENTRE:
-            raise ProbeError("has not begun")
+            raise ProbeError("container not started")
         return f"{path} {container}"
 
 
-def test_the_database_and_what_it_depends_on_are_heard_wherever_they_can_be():
+def test_collects_logs_of_database_and_dependencies():
     handles = tuple(ClusterHandle(region, "", region) for region in REGIONS)
     with closing(Mesh(Fleet(PLAN, "double", handles, frozenset()), "run")) as mesh:
-        mesh.cluster = ListedPods
-        told = ProbeLookout(mesh, ProbeSet("run", "meshproof", "never", ()), MemoryDatabase()).logs()
-    assert {pod: str(said) for pod, said in told.items()} == {
+        mesh.cluster = FakeCluster
+        results = ProbeLookout(mesh, ProbeSet("run", "meshproof", "never", ()), MemoryDatabase()).logs()
+    assert {pod: str(text) for pod, text in results.items()} == {
         f"{EAST}.cockroachdb-0": f"/api/v1/namespaces/{EAST}/pods/cockroachdb-0/log cockroachdb",
         f"{EAST}.database-store-0": f"/api/v1/namespaces/{EAST}/pods/database-store-0/log cockroachdb",
         f"{CENTRE}.cockroachdb-0": f"/api/v1/namespaces/{CENTRE}/pods/cockroachdb-0/log cockroachdb",
-        f"{CENTRE}.database-store-0": "has not begun",
+        f"{CENTRE}.database-store-0": "container not started",
         WEST: "no answer",
     }
 
 
 @pytest.fixture
-def over():
+def stopped():
     return threading.Event()
 
 
-def test_rounds_are_put_on_the_runners_clock(over):
-    seen = Seen()
-    rounds = Rounds("east", ["centre", "west"], [], over, seen)
+def test_converts_to_runner_clock(stopped):
+    samples = Seen()
+    rounds = Rounds("east", ["centre", "west"], [], stopped, samples)
     before = time.monotonic()
-    said = ROUND_MARK + b"[1, 1000.0, 1000.5, [true, false], []]\n"
-    assert rounds(said[:20]) == b""
-    assert seen.paths == []
-    assert rounds(said[20:]) == b""
-    assert [(path.source, path.target, path.answered) for path in seen.paths] == [
+    text = ROUND_MARK + b"[1, 1000.0, 1000.5, [true, false], []]\n"
+    assert rounds(text[:20]) == b""
+    assert samples.paths == []
+    assert rounds(text[20:]) == b""
+    assert [(path.source, path.target, path.answered) for path in samples.paths] == [
         ("east", "centre", True),
         ("east", "west", False),
     ]
-    assert before - 0.5 <= seen.paths[0].at <= time.monotonic() - 0.5
+    assert before - 0.5 <= samples.paths[0].at <= time.monotonic() - 0.5
 
 
-def test_names_are_on_the_same_clock_as_paths(over):
-    seen = Seen()
-    rounds = Rounds("east", ["west"], ["east", "centre", "west"], over, seen)
+def test_dns_and_tcp_samples_share_timestamp(stopped):
+    samples = Seen()
+    rounds = Rounds("east", ["west"], ["east", "centre", "west"], stopped, samples)
     rounds(ROUND_MARK + b'[1, 5.0, 5.5, [true], ["NOERROR 10.0.0.1 10.0.0.2", "NXDOMAIN", ""]]\n')
     rounds(ROUND_MARK + b"[2, 6.0, 6.5, [true], []]\n")
-    assert [(name.remote, name.code, name.addresses) for name in seen.names] == [
+    assert [(name.remote, name.code, name.addresses) for name in samples.names] == [
         ("east", "NOERROR", 2),
         ("centre", "NXDOMAIN", 0),
         ("west", "", 0),
     ]
-    assert {name.at for name in seen.names} == {seen.paths[0].at}
+    assert {name.at for name in samples.names} == {samples.paths[0].at}
 
 
-def test_the_agent_is_told_once_that_it_is_over(over):
-    rounds = Rounds("east", [], [], over, Seen())
-    over.set()
+def test_sends_stop_once(stopped):
+    rounds = Rounds("east", [], [], stopped, Seen())
+    stopped.set()
     assert rounds(ROUND_MARK + b"[1, 1, 1, [], []]\n") == b"enough\n"
     assert rounds(ROUND_MARK + b"[2, 2, 2, [], []]\n") == b""
 
 
-def test_an_agent_that_takes_the_place_of_one_whose_stream_broke_is_told_too(over):
-    rounds = Rounds("east", [], [], over, Seen())
-    over.set()
+def test_resends_stop_to_replacement_agent(stopped):
+    rounds = Rounds("east", [], [], stopped, Seen())
+    stopped.set()
     assert rounds(ROUND_MARK + b"[7, 1, 1, [], []]\n" + ROUND_MARK + b"[8, 2") == b"enough\n"
     assert rounds(ROUND_MARK + b"[1, 3, 3, [], []]\n") == b"enough\n"
 
 
-def test_an_agent_tells_rounds_until_it_is_told_to_stop():
+def test_agent_streams_until_stopped():
     operation = (
         b'{"op": "watch", "targets": [["127.0.0.1", 9, "nobody"]], "interval": 0.01, "timeout": 0.2,'
         b' "names": [["127.0.0.1", 9, "cockroachdb.east"]], "dns_every": 2}'
@@ -123,8 +123,8 @@ def test_an_agent_tells_rounds_until_it_is_told_to_stop():
         rounds = [agent.stdout.readline() for _ in range(3)]
         rest, _ = agent.communicate(b"enough\n", timeout=20)
     assert all(line.startswith(ROUND_MARK) for line in rounds)
-    told = [json.loads(line.removeprefix(ROUND_MARK)) for line in rounds]
-    assert [(number, answered, names) for number, _, _, answered, names in told] == [
+    results = [json.loads(line.removeprefix(ROUND_MARK)) for line in rounds]
+    assert [(number, answered, names) for number, _, _, answered, names in results] == [
         (1, [False], [""]),
         (2, [False], []),
         (3, [False], [""]),
