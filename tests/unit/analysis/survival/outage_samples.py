@@ -5,13 +5,15 @@ from __future__ import annotations
 from dataclasses import replace
 
 from analysis.core.fleet import OutageMode
+from analysis.core.plan import Budgets
 from analysis.facts.database import Database, DatabaseNode, Placement, Replica
 from analysis.facts.outage import Event, Moment, NodeSight, Outage, PathSample, PodEnd
 from analysis.facts.workloads import DatabasePod
 from analysis.history.operation import Act, Operation, Result
 from lab.topology import aws_calico
 
-PLAN = aws_calico("demo", regions=3, nodes=2).plan
+# The timelines below assume the default RTO of 30 s, not the lab's.
+PLAN = replace(aws_calico("demo", regions=3, nodes=2).plan, budgets=Budgets())
 REGIONS = tuple(region.name for region in PLAN.regions)
 A, B, C = REGIONS
 STEADY, BEGUN, EFFECTIVE, HEALING, HEALED, WHOLE, ENDED = 0.0, 10.0, 10.5, 50.0, 51.0, 53.0, 65.0
