@@ -1,4 +1,7 @@
-"""What the cloud (or its stand-in) says of the regional networks: routes, peerings, gateways, rules, instances."""
+"""Cloud network facts: VPCs, route tables, peerings, gateways, security groups and instances.
+
+Field names are also the keys of the cloud facts file (docs/guides/cloud-facts.md). "VPC" includes Azure VNets.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from analysis.facts.gap import Gap
 
 @dataclass(frozen=True)
 class Network:
-    """A VPC or VNet and its subnets, as the cloud reports them."""
+    """A VPC and its subnets."""
 
     region: str
     cidr: IPv4Network
@@ -19,22 +22,27 @@ class Network:
 
 
 class RouteTarget(str, Enum):
-    """Where a cloud's route leads."""
+    """The next hop type of a VPC route."""
 
     LOCAL = "local"
     PEERING = "peering"
     INTERNET = "internet"
     INSTANCE = "instance"
     GATEWAY = "gateway"
-    """A gateway that is not the internet's own: NAT, VPN, transit."""
+    """A NAT, VPN or transit gateway."""
 
-    NOWHERE = "nowhere"
-    """A dead end: the cloud calls it a blackhole, or its next hop is "None"."""
+    NOWHERE = "blackhole"
+    """AWS route state `blackhole`, or Azure next hop type `None`."""
+
+    @classmethod
+    def _missing_(cls, value: object) -> RouteTarget | None:
+        """Accept the former spelling in existing cloud facts files."""
+        return cls("blackhole") if value == "nowhere" else None
 
 
 @dataclass(frozen=True)
 class CloudRoute:
-    """A route of a route table. `via` is the name of the peering, gateway or instance, "" for the others."""
+    """A route table entry. `via` names the peering, gateway or instance, and is empty for other targets."""
 
     destination: IPv4Network
     target: RouteTarget
@@ -43,7 +51,7 @@ class CloudRoute:
 
 @dataclass(frozen=True)
 class RouteTable:
-    """A route table and the subnets that it is associated with."""
+    """A route table and its associated subnets."""
 
     region: str
     name: str
@@ -53,17 +61,17 @@ class RouteTable:
 
 @dataclass(frozen=True)
 class PeeringEnd:
-    """A peering of two networks as one of them sees it; a whole one has two ends.
+    """One of the two ends of a VPC peering.
 
     Attributes:
-        region: whose network looks.
-        name: what the peering is called there; routes name it in `CloudRoute.via`.
-        peer_region: the region at the other end, "" when it is none of the plan's.
-        peer_network: the other network's range, None when not told.
-        active: traffic can pass, by the cloud's word.
-        state: that word ("active", "pending-acceptance", "Connected", "Initiated").
-        allows_traffic: addresses of the other network may come in; None where the cloud has no such switch.
-        allows_forwarded: so may packets that another network's host has only forwarded; None likewise.
+        region: region of the local VPC.
+        name: the peering's name in that region, as used in `CloudRoute.via`.
+        peer_region: region of the remote VPC; empty if it is not in the plan.
+        peer_network: CIDR of the remote VPC; None if unknown.
+        active: whether `state` permits traffic.
+        state: as reported by the cloud ("active", "pending-acceptance", "Connected", "Initiated").
+        allows_traffic: Azure's `allowVirtualNetworkAccess`; None on other clouds.
+        allows_forwarded: Azure's `allowForwardedTraffic`; None on other clouds.
     """
 
     region: str
@@ -78,7 +86,7 @@ class PeeringEnd:
 
 @dataclass(frozen=True)
 class InternetGateway:
-    """A way out to the internet. `network_attached` says that it belongs to the region's network."""
+    """An internet gateway. `network_attached` is true if it is attached to the region's VPC."""
 
     region: str
     name: str
@@ -87,17 +95,17 @@ class InternetGateway:
 
 @dataclass(frozen=True)
 class SecurityRule:
-    """A rule of a security group, for packets that come in.
+    """An ingress rule of a security group.
 
     Attributes:
-        name: as the cloud shows it, or the rule's description.
-        allow: it lets in; else it keeps out (Azure only).
-        protocol: IP protocol number (6 TCP, 17 UDP, 1 ICMP, 4 IP-in-IP), None for all.
-        ports: first and last destination port, None for all (and where the protocol has none).
-        icmp: ICMP type and code, None for all.
-        sources: where from; tags of the cloud ("VirtualNetwork") resolved to ranges.
-        priority: lower is looked at first (Azure); None where all rules count alike (AWS).
-        builtin: the cloud's own, not ours.
+        name: the rule's name or description.
+        allow: false for a deny rule (Azure only).
+        protocol: IP protocol number; None for any.
+        ports: inclusive destination port range; None for any, or if the protocol has no ports.
+        icmp: ICMP type and code; None for any.
+        sources: source CIDRs, with service tags such as `VirtualNetwork` resolved.
+        priority: lower values are evaluated first (Azure); None if rules are unordered (AWS).
+        builtin: whether this is a default rule of the cloud.
     """
 
     name: str
@@ -112,7 +120,7 @@ class SecurityRule:
 
 @dataclass(frozen=True)
 class SecurityGroup:
-    """A security group (AWS) or network security group (Azure). What no rule lets in is kept out."""
+    """An AWS security group or Azure network security group. Traffic that matches no rule is denied."""
 
     region: str
     name: str
@@ -121,14 +129,12 @@ class SecurityGroup:
 
 @dataclass(frozen=True)
 class Instance:
-    """A node's virtual machine.
+    """A virtual machine.
 
     Attributes:
-        node: name of the Kubernetes node that it is, "" when it is none.
-        public_address: what the internet knows it by, None without one.
-        ip_forwarding: it may send and receive packets under other addresses than its own (source/destination check
-            off; IP forwarding on); None when not told.
-        groups: names of the security groups that guard it.
+        node: Kubernetes node name; empty if the instance is not a node.
+        ip_forwarding: source/destination check disabled (AWS) or IP forwarding enabled (Azure); None if unknown.
+        groups: names of the attached security groups.
     """
 
     region: str
@@ -141,7 +147,7 @@ class Instance:
 
 @dataclass(frozen=True)
 class Networks:
-    """The regional networks, and everything in the cloud that a packet between two of them meets."""
+    """The VPCs of all regions and the cloud resources that route or filter their traffic."""
 
     networks: tuple[Network, ...]
     route_tables: tuple[RouteTable, ...] = ()

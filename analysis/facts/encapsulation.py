@@ -1,4 +1,4 @@
-"""What packets between clusters look like on the wire, and which encapsulated packets nodes let in."""
+"""Encapsulation facts: tunnel devices, underlay packet captures and the delivery of crafted tunnel packets."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from analysis.facts.reachability import Endpoint
 
 @dataclass(frozen=True)
 class TunnelEnd:
-    """A device of a node that takes encapsulated packets in.
+    """A tunnel device on a node.
 
     Attributes:
-        kind: the kernel's word for it ("vxlan", "ipip", "geneve").
-        port: the UDP port that it listens at, None without one.
-        vni: the only network identifier that it takes; None when it takes any, or has none.
-        mac: what frames inside are addressed to, "" when it takes none.
+        kind: kernel link type ("vxlan", "ipip", "geneve").
+        port: UDP port; None for IP-in-IP.
+        vni: the VNI it accepts; None if it accepts any, or for IP-in-IP.
+        mac: destination MAC address for inner frames; empty if there is none.
     """
 
     region: str
@@ -32,17 +32,16 @@ class TunnelEnd:
 
 @dataclass(frozen=True)
 class CapturedPacket:
-    """A packet on the underlay that has to do with a marked probe.
+    """The headers of a packet captured on the underlay.
 
     Attributes:
-        outer_source: source address of the outermost IP header; the rest alike.
-        protocol: IP protocol number of the outermost header.
-        port: UDP destination port, None for other protocols.
-        vni: VXLAN or Geneve network identifier, None without one.
-        dont_fragment: DF bit of the outermost header.
-        inner_source: source address of the packet inside, None when there is none.
-        length: total length of the outermost packet (bytes).
-        marked: it belongs to the capture's own probe.
+        protocol: IP protocol number in the outer header.
+        port: outer UDP destination port; None for other protocols.
+        vni: None unless the packet is VXLAN or Geneve.
+        dont_fragment: DF bit of the outer header.
+        inner_source: None if the packet is not encapsulated.
+        length: total length of the outer packet, in bytes.
+        marked: whether it carries the payload mark of the capture's probe.
     """
 
     outer_source: IPv4Address
@@ -59,18 +58,18 @@ class CapturedPacket:
 
 @dataclass(frozen=True)
 class Capture:
-    """What was captured at one place while a marked probe went from a pod of one region to a pod of another.
+    """The packets of one marked cross-region pod probe and its reply, captured on one node or router.
 
     Attributes:
-        region: where the capture ran; the node's or the router's region.
-        place: the node, or the hop on the way ("vpc router").
-        interface: the underlay interface.
-        source: the pod that sent the probe.
-        target: the pod that it was for, and whose answer is captured too.
-        answered: the probe was answered, so its packets must have gone by.
-        control_seen: packets that bear the probe's mark were captured: the capture itself works.
-        packets: those packets; in one capture of each place also all others that bear a pod address outside.
-        pcap: the packets as a pcap file, base64, for evidence.
+        region: region of the capturing host.
+        host: name of the capturing node or router.
+        interface: its underlay interface.
+        source: the sending pod.
+        target: the replying pod.
+        answered: whether the probe got a reply, so its packets must have crossed the interface.
+        control_seen: whether marked packets were captured (positive control).
+        packets: the marked packets. Each host's first capture also has other packets with an outer pod address.
+        pcap: the packets as a base64-encoded pcap file.
     """
 
     region: str
@@ -85,31 +84,29 @@ class Capture:
 
 
 class Sender(str, Enum):
-    """Who sent a packet that was encapsulated by hand."""
+    """The origin of a crafted tunnel packet."""
 
     MESH_NODE = "mesh-node"
-    """A node of the mesh, whose packets must pass: the positive control, and the proof that the protocol passes."""
+    """A node, whose packets must be delivered. Also the positive control for external packets."""
 
-    STRANGER = "stranger"
-    """A host that is in none of the clusters."""
+    STRANGER = "external"
+    """A host outside all clusters."""
 
 
 @dataclass(frozen=True)
 class HandMadePacket:
-    """A probe that was wrapped in the tunnel's header by hand and sent to a node, for a pod of that node.
+    """The result of sending a crafted tunnel packet to a node, with an inner datagram for a pod on that node.
 
     Attributes:
-        sender: who sent it.
-        from_region: the sending node's region, "" for a stranger.
-        from_place: the sending node, or what the stranger is called.
-        from_address: the outer source address.
-        region: the receiving node's region.
+        from_region: region of the sending node; empty for an external host.
+        from_host: name of the sending node or external host.
+        from_address: outer source address.
+        region: region of the receiving node.
         node: the receiving node.
-        address: the outer destination address.
-        arrived: the pod's listener saw it; None when that could not be told. A node sends the same packet before and
-            after the strangers send theirs: of those, both must have come for True, neither for False.
-        reached: it was captured on the receiving node's underlay interface, whatever became of it then; None when
-            nobody captured there.
+        address: outer destination address.
+        arrived: whether the pod received it; None if unknown. Nodes send before and after the external host, and the
+            value is None if the two results differ.
+        reached: whether it was captured on the receiving node's underlay interface; None without a capture.
     """
 
     sender: Sender
@@ -126,16 +123,16 @@ class HandMadePacket:
 
 @dataclass(frozen=True)
 class OnTheWire:
-    """Captures, and hand-made packets.
+    """Tunnel devices, captures and crafted packets of all nodes.
 
     Attributes:
-        strangers: names of the hosts outside the mesh that could be used.
-        unsent: why no packets are made by hand in this environment, "" where they are.
+        external_hosts: names of the external hosts available as senders.
+        skip_reason: the reason that packets cannot be crafted in this environment; empty if they can.
     """
 
     tunnels: tuple[TunnelEnd, ...] = ()
     captures: tuple[Capture, ...] = ()
-    hand_made: tuple[HandMadePacket, ...] = ()
-    strangers: tuple[str, ...] = ()
-    unsent: str = ""
+    crafted: tuple[HandMadePacket, ...] = ()
+    external_hosts: tuple[str, ...] = ()
+    skip_reason: str = ""
     gaps: tuple[Gap, ...] = ()

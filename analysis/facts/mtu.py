@@ -1,4 +1,4 @@
-"""How large a packet may be, from one place to another, and who says no to a larger one."""
+"""MTU facts: results of path MTU (PMTU) probes and bulk TCP transfers."""
 
 from __future__ import annotations
 
@@ -11,32 +11,32 @@ from analysis.facts.reachability import Endpoint
 
 
 class Refusal(str, Enum):
-    """How a packet that is too large comes to its end."""
+    """The failure mode of a packet that exceeds the PMTU."""
 
     LOCAL = "local"
-    """The sender's own kernel refuses it (EMSGSIZE)."""
+    """The sender's kernel returns EMSGSIZE."""
 
     FRAGMENTATION_NEEDED = "fragmentation-needed"
-    """A hop says so (ICMP type 3 code 4, RFC 1191)."""
+    """A hop returns ICMP type 3 code 4 (RFC 1191)."""
 
     SILENCE = "silence"
-    """Nobody says anything: a black hole."""
+    """The packet is dropped without an error: a PMTU black hole (RFC 2923)."""
 
 
 @dataclass(frozen=True)
 class PathMtu:
-    """The largest packet that went from one place to another unfragmented (DF set), found by search.
+    """The result of a PMTU search with DF set. Sizes are in bytes and, except for the MSS, include the IP header.
 
     Attributes:
-        interface_mtu: MTU of the sender's device towards the target; None when not told.
-        route_mtu: the MTU that the sender's route prescribes, None when it prescribes none.
-        largest: size of the largest IP packet that was answered (bytes, header included); None when none was.
-        refused: the smallest size that was not.
-        refusal: how that one ended.
-        refused_by: who said so, for FRAGMENTATION_NEEDED.
-        reported: the MTU that was said, for LOCAL and FRAGMENTATION_NEEDED.
-        segment: the largest TCP segment that a connection between them agreed on (TCP_MAXSEG), None when not measured.
-        detail: why something is missing.
+        interface_mtu: MTU of the sender's egress interface; None if unknown.
+        route_mtu: MTU of the sender's route; None if it sets none.
+        largest: the largest size that got a reply; None if none did.
+        refused: the smallest size that failed.
+        refusal: the failure mode at that size.
+        refused_by: source of the ICMP error, for FRAGMENTATION_NEEDED.
+        reported: the MTU given in the error, for LOCAL and FRAGMENTATION_NEEDED.
+        mss: TCP_MAXSEG of a connection on this path; None if not measured.
+        detail: the reason for any missing value.
     """
 
     source: Endpoint
@@ -53,20 +53,20 @@ class PathMtu:
 
     @property
     def usable(self) -> int | None:
-        """The MTU that the sender's own kernel goes by: the route's, or else the device's."""
+        """The MTU that the sender's kernel applies. A route MTU overrides the interface MTU."""
         return self.route_mtu or self.interface_mtu
 
 
 @dataclass(frozen=True)
 class BulkTransfer:
-    """A TCP transfer of many bytes from one pod to another.
+    """The result of a bulk TCP transfer between two pods.
 
     Attributes:
-        wanted: bytes that were to be sent.
-        sent: bytes that the receiver has confirmed.
-        seconds: how long it took.
-        longest_stall: the longest time in which nothing was confirmed (s).
-        retransmits: segments that had to be sent again, None when not told.
+        requested: bytes to send.
+        sent: bytes acknowledged by the receiver.
+        seconds: duration; 0 if the transfer did not start.
+        longest_stall: longest interval without an acknowledgement, in seconds.
+        retransmits: retransmitted segments; None if unknown.
     """
 
     source: Endpoint
@@ -81,7 +81,7 @@ class BulkTransfer:
 
 @dataclass(frozen=True)
 class Mtu:
-    """Path MTUs, pod to pod and node to node (told apart by `Endpoint.on_host`), and bulk transfers between regions."""
+    """Cross-region PMTUs and bulk transfers. `Endpoint.on_host` distinguishes node paths from pod paths."""
 
     paths: tuple[PathMtu, ...] = ()
     transfers: tuple[BulkTransfer, ...] = ()

@@ -1,4 +1,4 @@
-"""What nodes see of each other without any overlay, and what the outside sees of them."""
+"""Underlay facts: traceroutes, TCP port probes, kernel settings and clock offsets of nodes."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from analysis.facts.reachability import Endpoint, ProbeOutcome, ProbeProtocol
 
 @dataclass(frozen=True)
 class Trace:
-    """The path of packets from one node to another, hop by hop (ICMP echo with a growing time to live).
+    """An ICMP traceroute between two nodes.
 
     Attributes:
-        hops: who answered at each time to live, None for silence; the target itself is the last one when reached.
-        reached: the target answered.
+        hops: the responding address for each TTL, or None on timeout. Ends with the target if it was reached.
+        reached: whether the target replied.
     """
 
     source: Endpoint
@@ -28,7 +28,7 @@ class Trace:
 
 
 class Door(str, Enum):
-    """A port by what it is for: it tells which requirement speaks about it."""
+    """The service on a TCP port, which determines the requirement that covers it."""
 
     SSH = "ssh"
     API_SERVER = "api-server"
@@ -37,20 +37,20 @@ class Door(str, Enum):
     BGP = "bgp"
     TYPHA = "typha"
     HEALTH = "health"
-    MESH_STORE = "mesh-store"
+    MESH_STORE = "mesh-control-plane"
     DATABASE = "database"
 
 
 @dataclass(frozen=True)
 class Knock:
-    """A connection tried from a node to a port of another node, at its private address.
+    """A TCP connect probe from a node to the private address of another node or a load balancer.
 
-    REFUSED proves that the network lets it through and nobody listens; DROPPED that something on the way keeps it out.
+    REFUSED means that the port is unfiltered but has no listener. DROPPED means that it is filtered.
     """
 
     source: Endpoint
     target: Endpoint
-    door: Door
+    role: Door
     port: int
     outcome: ProbeOutcome
     detail: str = ""
@@ -58,19 +58,19 @@ class Knock:
 
 @dataclass(frozen=True)
 class OutsideKnock:
-    """A port of a node, or an API server, tried from outside the regions.
+    """A probe of a node or an API server from outside the regions.
 
     Attributes:
-        stand: who tried: the operator, or anybody.
-        node: of that region; "" for an API server that is reached by a name or a load balancer.
-        address: the public address (or host name) that was knocked at, as text.
+        vantage: the source, either an administrator's host or the internet.
+        node: the target node; empty for an API server behind a DNS name or load balancer.
+        address: the target IP address or host name.
     """
 
-    stand: Stand
+    vantage: Stand
     region: str
     node: str
     address: str
-    door: Door
+    role: Door
     protocol: ProbeProtocol
     port: int
     outcome: ProbeOutcome
@@ -79,13 +79,13 @@ class OutsideKnock:
 
 @dataclass(frozen=True)
 class KernelSetting:
-    """A kernel setting or module of a node, as it is and as it will be after a reboot.
+    """The current and boot-time value of a sysctl or kernel module on a node.
 
     Attributes:
-        name: "net.ipv4.ip_forward", "module br_netfilter".
-        value: as it is now, "" when it is not there.
-        persistent: the value that files in /etc (sysctl.d, modules-load.d) give it at a reboot, None when none does.
-        persistent_told: whether those files could be read.
+        name: for example "net.ipv4.ip_forward" or "module br_netfilter".
+        value: current value; empty if absent.
+        persistent: the value configured for boot (sysctl.d, modules-load.d); None if no file sets it.
+        persistence_known: whether those files could be read.
     """
 
     region: str
@@ -93,12 +93,12 @@ class KernelSetting:
     name: str
     value: str
     persistent: str | None = None
-    persistent_told: bool = True
+    persistence_known: bool = True
 
 
 @dataclass(frozen=True)
 class ClockOffset:
-    """How far a node's clock is ahead of the runner's (s; negative: behind), give or take `uncertainty` (s)."""
+    """A node's clock minus the runner's clock, accurate to `uncertainty`. Both are in seconds."""
 
     region: str
     node: str
@@ -108,15 +108,12 @@ class ClockOffset:
 
 @dataclass(frozen=True)
 class Underlay:
-    """What nodes see of each other on the underlay, and what the outside sees of them.
-
-    `stands` says from where the outside could be looked at; a knock that is not there proves nothing without it.
-    """
+    """Underlay observations of all nodes. `vantages` lists the external vantage points whose probes ran."""
 
     traces: tuple[Trace, ...] = ()
-    knocks: tuple[Knock, ...] = ()
+    port_probes: tuple[Knock, ...] = ()
     outside: tuple[OutsideKnock, ...] = ()
-    stands: tuple[Stand, ...] = ()
+    vantages: tuple[Stand, ...] = ()
     settings: tuple[KernelSetting, ...] = ()
     clocks: tuple[ClockOffset, ...] = ()
     gaps: tuple[Gap, ...] = ()

@@ -1,4 +1,4 @@
-"""NET-MTU: does what pods send fit through the tunnels, whole, and are all clusters set up alike for it?"""
+"""Verify pod MTUs against the path MTU (PMTU), bulk transfers and consistent tunnel settings (NET-MTU)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from analysis.control_plane.health import FLANNEL_ANNOTATION, K3S_ARGUMENTS, K3S_REQUIRED
-from analysis.core.formatting import count, file_first, listed, megabytes, qualified, unseen_regions
+from analysis.core.formatting import count, listed, megabytes, qualified, unseen_regions
 from analysis.core.layer import Layer
 from analysis.core.plan import Encapsulation, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
@@ -29,17 +29,16 @@ from analysis.facts.findings import gap_findings, name_nodes, node_gap
 from analysis.routing.expected import planned_nodes
 
 TCP_HEADERS = 40
-"""Bytes of IPv4's and TCP's headers without options: what a full segment takes at least on its way."""
+"""Size of the IPv4 and TCP headers without options, in bytes."""
 
 CARRIED_BETWEEN_REGIONS = {"aws": 8500, "azure": 1500}
-"""The largest packet (bytes) that a cloud carries between regions, whatever the devices of its instances say."""
+"""Each cloud's cross-region PMTU in bytes, regardless of interface MTUs."""
 
 CLOUD_LIMIT_CAUSE = {
-    "aws": "an instance's device takes 9001 bytes, but what leaves its region by a peering may have 8500 at most",
-    "azure": "a virtual network carries 1500 bytes",
+    "aws": "AWS limits inter-region VPC peering to 8500 bytes, even if the interface MTU is 9001",
+    "azure": "Azure limits VNet traffic to 1500 bytes",
 }
 NO_IPIP = "azure"
-"""The cloud that drops IP-in-IP."""
 
 FLANNEL_DEVICE = re.compile(r"flannel([.-]|$)|cni0$")
 FLANNEL_POD = "kube-flannel-"
@@ -49,12 +48,12 @@ RegionPair: TypeAlias = tuple[str, str]
 
 @dataclass(frozen=True)
 class Room:
-    """How much room a path leaves for the packets of pods.
+    """The largest pod MTU that a path supports.
 
     Attributes:
-        bytes: the largest packet of a pod that still fits with the encapsulation's header.
-        carried: what the underlay carries (bytes).
-        why: what sets that limit.
+        pod_mtu: `underlay_mtu` minus the encapsulation overhead, in bytes.
+        underlay_mtu: PMTU between the nodes, in bytes.
+        reason: the source of that limit.
     """
 
     bytes: int
@@ -63,93 +62,86 @@ class Room:
 
 
 def room_for_pods(plan: Plan, underlay: PathMtu | None) -> Room:
-    """What the plan, the cloud and a measurement between two nodes leave for pods: the least of the three counts."""
+    """Derive the pod MTU limit from the lowest of the planned, cloud-imposed and measured underlay PMTU."""
     planned, cloud = plan.underlay.path_mtu, plan.underlay.cloud
-    why = f"the underlay is planned to carry {planned} bytes (underlay.path_mtu)"
+    reason = f"the planned PMTU is {planned} bytes (underlay.path_mtu)"
     if underlay is not None and underlay.largest is not None and underlay.largest > planned:
-        why += f", though {underlay.largest} pass between nodes"
-    limits = [(planned, why)]
+        reason += f", though {underlay.largest} pass between nodes"
+    limits = [(planned, reason)]
     if cloud in CARRIED_BETWEEN_REGIONS:
         limits.append((CARRIED_BETWEEN_REGIONS[cloud], CLOUD_LIMIT_CAUSE[cloud]))
     if underlay is not None and underlay.largest is not None:
-        limits.append((underlay.largest, f"between nodes {_limit(underlay)}"))
-    carried, why = min(limits, key=lambda limit: limit[0])
-    return Room(carried - plan.encapsulation.overhead, carried, why)
+        limits.append((underlay.largest, f"between nodes: {_limit(underlay)}"))
+    pmtu, reason = min(limits, key=lambda limit: limit[0])
+    return Room(pmtu - plan.encapsulation.overhead, pmtu, reason)
 
 
 def judge_room_for_header(plan: Plan, mtu: Mtu) -> Verdict:
-    """NET-MTU-001: the MTU that pods go by, and the header of the encapsulation, fit into what the underlay carries."""
+    """Verify that the pod MTU plus the encapsulation overhead fits the underlay PMTU (NET-MTU-001)."""
     underlay = _Underlay(plan, mtu)
-    pods = _between_regions(plan, mtu, on_host=False)
+    pod_paths = _between_regions(plan, mtu, on_host=False)
     overhead = plan.encapsulation.overhead
-    wrong: dict[tuple[RegionPair, tuple[str, str, str]], set[Endpoint]] = defaultdict(set)
-    gaps = [*gap_findings(mtu.gaps), *_untried(plan, pods)]
-    for path in pods:
+    deviations: dict[tuple[RegionPair, tuple[str, str, str]], set[Endpoint]] = defaultdict(set)
+    gaps = [*gap_findings(mtu.gaps), *_untried(plan, pod_paths)]
+    for path in pod_paths:
         if path.usable is None:
-            gaps.append(_unknown(path, "the MTU that it goes by"))
+            gaps.append(_unknown(path, "the pod MTU"))
             continue
-        room = room_for_pods(plan, underlay.between(path.source, path.target))
-        if path.usable > room.bytes:
-            expected = (
-                f"an MTU of at most {room.bytes}, {overhead} less than the {room.carried} that the underlay carries"
-            )
-            wrong[_pair(path), (expected, f"pods go by an MTU of {path.usable}", room.why)].add(path.source)
+        limit = room_for_pods(plan, underlay.between(path.source, path.target))
+        if path.usable > limit.bytes:
+            expected = f"an MTU of at most {limit.bytes} (underlay PMTU {limit.carried}, overhead {overhead})"
+            deviations[_pair(path), (expected, f"pod MTU {path.usable}", limit.why)].add(path.source)
     return conclude(
-        expected=f"the MTU of pods leaves {overhead} bytes for the header of {plan.encapsulation.value}",
-        examined=sum(path.usable is not None for path in pods),
-        what="paths between pods",
-        violations=_merged(wrong, pods),
+        expected=f"the pod MTU plus {overhead} bytes of overhead ({plan.encapsulation.value}) fits the underlay PMTU",
+        examined=sum(path.usable is not None for path in pod_paths),
+        what="cross-region pod paths",
+        measured=f"largest pod MTU {max((path.usable or 0 for path in pod_paths), default=0)}, overhead {overhead}",
+        violations=_merged(deviations, pod_paths),
         gaps=[*gaps, *underlay.unknown()],
         warnings=underlay.remarks(),
-        remedy=file_first(
-            "underlay.path_mtu and cni.encapsulation",
-            f"set the CNI's MTU to what every path carries less {overhead} bytes, and restart the pods",
-        ),
     )
 
 
 def judge_exact_size(plan: Plan, mtu: Mtu) -> Verdict:
-    """NET-MTU-002: packets of the pod MTU come through whole between all regions, and larger ones are refused."""
+    """Verify that packets of the pod MTU pass with DF set, and larger ones return an error (NET-MTU-002)."""
     underlay = _Underlay(plan, mtu)
-    pods = _between_regions(plan, mtu, on_host=False)
-    wrong: dict[tuple[RegionPair, tuple[str, str, str]], set[Endpoint]] = defaultdict(set)
+    pod_paths = _between_regions(plan, mtu, on_host=False)
+    deviations: dict[tuple[RegionPair, tuple[str, str, str]], set[Endpoint]] = defaultdict(set)
     fragmented: dict[tuple[int, int], set[RegionPair]] = defaultdict(set)
-    stuck: dict[tuple[int, int], set[RegionPair]] = defaultdict(set)
-    gaps = [*gap_findings(mtu.gaps), *_untried(plan, pods)]
+    oversized_mss: dict[tuple[int, int], set[RegionPair]] = defaultdict(set)
+    gaps = [*gap_findings(mtu.gaps), *_untried(plan, pod_paths)]
     examined = 0
-    for path in pods:
+    for path in pod_paths:
         if path.usable is None or path.largest is None:
-            gaps.append(_unknown(path, "the largest packet that comes through"))
+            gaps.append(_unknown(path, "a PMTU measurement"))
             continue
         examined += 1
         if path.segment is not None and path.segment + TCP_HEADERS > path.largest:
-            stuck[path.segment, path.largest].add(_pair(path))
-        below = underlay.between(path.source, path.target)
+            oversized_mss[path.segment, path.largest].add(_pair(path))
+        node_path = underlay.between(path.source, path.target)
         outer = path.usable + plan.encapsulation.overhead
-        problem = _problem(path, path.usable, below, plan.encapsulation.overhead)
+        problem = _problem(path, path.usable, node_path, plan.encapsulation.overhead)
         if problem is not None:
-            wrong[_pair(path), problem].add(path.source)
-        elif below is not None and below.largest is not None and outer > below.largest:
-            fragmented[outer, below.largest].add(_pair(path))
+            deviations[_pair(path), problem].add(path.source)
+        elif node_path is not None and node_path.largest is not None and outer > node_path.largest:
+            fragmented[outer, node_path.largest].add(_pair(path))
     return conclude(
-        expected="packets of exactly the pod MTU, with DF set, arrive between all regions; larger ones are refused",
+        expected="packets of exactly the pod MTU pass between all regions with DF set; larger ones are rejected",
         examined=examined,
-        measured=f"path MTU {listed(sorted({path.largest for path in pods if path.largest}))} bytes",
-        what="paths between pods",
-        violations=_merged(wrong, pods),
+        measured=f"path MTU {listed(sorted({path.largest for path in pod_paths if path.largest}))} bytes",
+        what="cross-region pod paths",
+        violations=_merged(deviations, pod_paths),
         gaps=gaps,
         warnings=[
             *(
-                f"{_arrows(pairs)}: full packets of pods take {outer} bytes with their header, and the underlay "
-                f"carries {carried}; the outer packets pass in fragments, which costs speed and fails where "
-                "fragments are dropped"
-                for (outer, carried), pairs in sorted(fragmented.items())
+                f"{_arrows(pairs)}: encapsulated packets of {outer} bytes exceed the underlay PMTU of {pmtu} "
+                "and are fragmented, which reduces throughput and fails if fragments are filtered"
+                for (outer, pmtu), pairs in sorted(fragmented.items())
             ),
             *(
-                f"{_arrows(pairs)}: TCP agreed on segments of {segment} bytes, {segment + TCP_HEADERS} and more with "
-                f"headers, where packets of {largest} pass: connections open, and stall at the first large answer "
-                "unless somebody tells the sender"
-                for (segment, largest), pairs in sorted(stuck.items())
+                f"{_arrows(pairs)}: TCP MSS {mss} needs packets of at least {mss + TCP_HEADERS} bytes, but "
+                f"the PMTU is {largest}; connections stall on the first full segment unless PMTU discovery works"
+                for (mss, largest), pairs in sorted(oversized_mss.items())
             ),
             *underlay.black_holes(),
         ],
@@ -157,26 +149,32 @@ def judge_exact_size(plan: Plan, mtu: Mtu) -> Verdict:
 
 
 def judge_bulk_transfers(plan: Plan, mtu: Mtu) -> Verdict:
-    """NET-MTU-003: a bulk transfer finishes in every direction between regions, and never stands still for too long."""
+    """Verify that bulk transfers between all regions complete within the stall budget (NET-MTU-003)."""
     budget = plan.budgets.stall.total_seconds()
     names = {region.name for region in plan.regions}
-    tried = [one for one in mtu.transfers if {one.source.region, one.target.region} <= names]
-    begun = [one for one in tried if one.seconds > 0]
-    seen = {(one.source.region, one.target.region) for one in tried}
+    attempted = [transfer for transfer in mtu.transfers if {transfer.source.region, transfer.target.region} <= names]
+    started = [transfer for transfer in attempted if transfer.seconds > 0]
+    longest = max((transfer.longest_stall for transfer in started), default=0)
+    seen = {(transfer.source.region, transfer.target.region) for transfer in attempted}
     return conclude(
-        expected=f"{megabytes(plan.bulk_bytes)} cross between any regions, never standing still for over {budget:g} s",
-        examined=len(begun),
-        what="transfers",
-        violations=[finding for one in begun for finding in _stalls(one, budget)],
+        expected=f"{megabytes(plan.bulk_bytes)} transfers between all regions complete with no stall over {budget:g} s",
+        examined=len(started),
+        what="cross-region bulk transfers",
+        measured=f"longest stall {longest:.2f} s, budget {budget:g} s",
+        violations=[finding for transfer in started for finding in _stalls(transfer, budget)],
         gaps=[
             *gap_findings(mtu.gaps, "transfers"),
             *(
-                Finding(f"{one.source.region} -> {one.target.region}", "a transfer", one.detail or "it did not begin")
-                for one in tried
-                if one.seconds <= 0
+                Finding(
+                    f"{transfer.source.region} -> {transfer.target.region}",
+                    "a transfer",
+                    transfer.detail or "failed to start",
+                )
+                for transfer in attempted
+                if transfer.seconds <= 0
             ),
             *(
-                Finding(f"{a.name} -> {b.name}", "a transfer", "none was tried")
+                Finding(f"{a.name} -> {b.name}", "a transfer", "not attempted")
                 for a, b in plan.ordered_pairs()
                 if (a.name, b.name) not in seen
             ),
@@ -187,77 +185,75 @@ def judge_bulk_transfers(plan: Plan, mtu: Mtu) -> Verdict:
 def judge_same_encapsulation(
     plan: Plan, inventory: Inventory, addressing: Addressing, components: Components
 ) -> Verdict:
-    """NET-MTU-006: nodes forward, and pools ask to be forwarded, by the planned encapsulation in all clusters."""
+    """Verify that all nodes and IP pools use the planned encapsulation, in the same mode (NET-MTU-006)."""
     planned = {region.name for region in plan.regions}
-    nodes = [item for item in components.datapaths if item.region in planned]
+    nodes = [datapath for datapath in components.datapaths if datapath.region in planned]
     pools = [pool for pool in addressing.pools if pool.region in planned and _is_own(plan, pool)]
-    kinds = Counter(item.encapsulation for item in nodes)
+    kinds = Counter(datapath.encapsulation for datapath in nodes)
     modes = Counter(
         (pool.encapsulation, pool.encapsulation_mode)
         for pool in pools
         if pool.encapsulation == plan.encapsulation.value
     )
-    wanted = plan.encapsulation.value
-    usual_mode = max(modes, key=lambda mode: (modes[mode], mode), default=None)
-    odd: defaultdict[str, list[tuple[str, str]]] = defaultdict(list)
-    for item in nodes:
-        if item.encapsulation != wanted:
-            odd[item.encapsulation].append((item.region, item.node))
-    seen = {item.region for item in nodes} | {pool.region for pool in pools}
-    # Where no node may be probed, the pools alone decide.
-    silent = [*addressing.gaps, *(gap for gap in components.gaps if nodes or gap.region not in seen)]
+    encapsulation = plan.encapsulation.value
+    majority_mode = max(modes, key=lambda mode: (modes[mode], mode), default=None)
+    outliers: defaultdict[str, list[tuple[str, str]]] = defaultdict(list)
+    for datapath in nodes:
+        if datapath.encapsulation != encapsulation:
+            outliers[datapath.encapsulation].append((datapath.region, datapath.node))
+    seen = {datapath.region for datapath in nodes} | {pool.region for pool in pools}
+    # Without node probes, the verdict is based on the pools alone.
+    fact_gaps = [*addressing.gaps, *(gap for gap in components.gaps if nodes or gap.region not in seen)]
     return conclude(
-        expected=f"all clusters encapsulate as planned ({wanted}), in the same mode",
+        expected=f"all clusters encapsulate as planned ({encapsulation}), in the same mode",
         examined=len(nodes) + len(pools),
-        what="nodes and pools",
+        what="nodes and IP pools",
         violations=[
             *(
                 Finding(
-                    name_nodes(where, inventory),
-                    f"{wanted}, as on {kinds[wanted]} of {len(nodes)} nodes",
+                    name_nodes(affected, inventory),
+                    f"{encapsulation}, as on {kinds[encapsulation]} of {len(nodes)} nodes",
                     kind,
-                    "a tunnel's end understands no packets of another kind, so they are lost"
+                    "tunnel endpoints drop packets with a different encapsulation"
                     if len(kinds) > 1
                     else "all nodes agree: check cni.encapsulation in the environment file",
                 )
-                for kind, where in sorted(odd.items())
+                for kind, affected in sorted(outliers.items())
             ),
             *(
                 Finding(
                     f"{pool.region}: pool {pool.name} ({pool.cidr})",
-                    "{} {}, as in the other clusters".format(*usual_mode) if usual_mode else wanted,
+                    "{} {}, as in the other clusters".format(*majority_mode) if majority_mode else encapsulation,
                     f"{pool.encapsulation} {pool.encapsulation_mode}",
-                    "answers would come back by another way than packets go" if usual_mode else None,
+                    "forward and return traffic would be encapsulated differently" if majority_mode else None,
                 )
                 for pool in pools
-                if (pool.encapsulation, pool.encapsulation_mode) != usual_mode
+                if (pool.encapsulation, pool.encapsulation_mode) != majority_mode
             ),
         ],
-        gaps=[*gap_findings(silent), *unseen_regions(plan, seen, "how it encapsulates")],
+        gaps=[*gap_findings(fact_gaps), *unseen_regions(plan, seen, "its encapsulation")],
     )
 
 
 def judge_no_ipip(plan: Plan, inventory: Inventory, addressing: Addressing, components: Components) -> Verdict:
-    """NET-MTU-007: where the cloud drops IP-in-IP, neither the plan nor a pool nor a node uses it."""
+    """Verify that neither the plan, an IP pool nor a node uses IP-in-IP on Azure (NET-MTU-007)."""
     expected = "IP-in-IP is not used, because Azure drops it"
     if plan.underlay.cloud != NO_IPIP:
-        return not_applicable(
-            expected, f"the underlay is {plan.underlay.cloud or 'no cloud that is known'}, which may carry it"
-        )
+        return not_applicable(expected, "underlay.cloud is not azure")
     ipip = Encapsulation.IPIP.value
     planned = {region.name for region in plan.regions}
-    nodes = [item for item in components.datapaths if item.region in planned]
+    nodes = [datapath for datapath in components.datapaths if datapath.region in planned]
     pools = [pool for pool in addressing.pools if pool.region in planned]
     cause = "Azure drops packets of IP protocol 4: use VXLAN"
-    tunnelling = [(item.region, item.node) for item in nodes if item.encapsulation == ipip]
-    seen = {item.region for item in nodes}
+    ipip_nodes = [(datapath.region, datapath.node) for datapath in nodes if datapath.encapsulation == ipip]
+    seen = {datapath.region for datapath in nodes}
     return conclude(
         expected=expected,
         examined=len(nodes) + len(pools),
-        what="nodes and pools",
+        what="nodes and IP pools",
         violations=[
             *([Finding("the plan", "another encapsulation", ipip, cause)] if plan.encapsulation.value == ipip else []),
-            *([Finding(name_nodes(tunnelling, inventory), "another encapsulation", ipip, cause)] if tunnelling else []),
+            *([Finding(name_nodes(ipip_nodes, inventory), "another encapsulation", ipip, cause)] if ipip_nodes else []),
             *(
                 Finding(f"{pool.region}: pool {pool.name} ({pool.cidr})", "another encapsulation", ipip, cause)
                 for pool in pools
@@ -267,44 +263,45 @@ def judge_no_ipip(plan: Plan, inventory: Inventory, addressing: Addressing, comp
         gaps=[
             *gap_findings(components.gaps),
             *gap_findings(addressing.gaps),
-            *unseen_regions(plan, seen, "how its nodes encapsulate"),
+            *unseen_regions(plan, seen, "the encapsulation of its nodes"),
         ],
     )
 
 
 def judge_equal_mtu(plan: Plan, inventory: Inventory, mtu: Mtu) -> Verdict:
-    """NET-MTU-008: pods go by the same MTU on all nodes of all clusters."""
+    """Verify that pods have the same MTU on all nodes (NET-MTU-008)."""
     by_node: defaultdict[tuple[str, str], set[int]] = defaultdict(set)
-    pods = _between_regions(plan, mtu, on_host=False)
-    for path in pods:
+    pod_paths = _between_regions(plan, mtu, on_host=False)
+    for path in pod_paths:
         if path.usable is not None:
             by_node[path.source.region, path.source.node].add(path.usable)
-    sizes = Counter(size for found in by_node.values() for size in found)
-    usual = max(sizes, key=lambda size: (sizes[size], -size), default=None)
-    odd: defaultdict[int, list[tuple[str, str]]] = defaultdict(list)
-    for node, found in sorted(by_node.items()):
-        for size in sorted(found - {usual}):
-            odd[size].append(node)
+    sizes = Counter(size for mtus in by_node.values() for size in mtus)
+    majority = max(sizes, key=lambda size: (sizes[size], -size), default=None)
+    outliers: defaultdict[int, list[tuple[str, str]]] = defaultdict(list)
+    for node, mtus in sorted(by_node.items()):
+        for size in sorted(mtus - {majority}):
+            outliers[size].append(node)
     return conclude(
-        expected="pods have the same MTU in all clusters" + (f" ({usual})" if usual else ""),
+        expected="pods have the same MTU in all clusters" + (f" ({majority})" if majority else ""),
         examined=len(by_node),
-        what="nodes with pods",
+        what="nodes with probe pods",
+        measured=f"pod MTU {majority}",
         violations=[
             Finding(
                 f"pods on {name_nodes(nodes, inventory)}",
-                f"an MTU of {usual}, as on {sizes[usual]} of {len(by_node)} nodes",
+                f"an MTU of {majority}, as on {sizes[majority]} of {len(by_node)} nodes",
                 f"an MTU of {size}",
-                "the CNI was given another MTU there, or pods have not been restarted since it was changed",
+                "the CNI has a different MTU on these nodes, or the pods predate an MTU change",
             )
-            for size, nodes in sorted(odd.items())
-            if usual is not None
+            for size, nodes in sorted(outliers.items())
+            if majority is not None
         ],
         gaps=[
             *gap_findings(mtu.gaps),
             *unseen_regions(plan, {region for region, _ in by_node}, "the MTU of its pods"),
             *(
                 _unknown(path, "the MTU of the pod")
-                for path in pods
+                for path in pod_paths
                 if (path.source.region, path.source.node) not in by_node
             ),
         ],
@@ -312,56 +309,52 @@ def judge_equal_mtu(plan: Plan, inventory: Inventory, mtu: Mtu) -> Verdict:
 
 
 def judge_no_flannel(plan: Plan, inventory: Inventory, forwarding: Forwarding) -> Verdict:
-    """NET-MTU-011: no device, pod, annotation or setting of Flannel is on any node."""
+    """Verify that no node has a Flannel device, pod, annotation or k3s setting (NET-MTU-011)."""
     nodes = planned_nodes(plan, inventory)
-    told = {(link.region, link.node) for link in forwarding.links}
-    traces: defaultdict[str, list[tuple[str, str]]] = defaultdict(list)
+    observed = {(link.region, link.node) for link in forwarding.links}
+    remnants: defaultdict[str, list[tuple[str, str]]] = defaultdict(list)
     for link in forwarding.links:
         if FLANNEL_DEVICE.match(link.name):
-            traces[f"device {link.name}"].append((link.region, link.node))
+            remnants[f"device {link.name}"].append((link.region, link.node))
     for pod in inventory.pods:
         if pod.name.startswith(FLANNEL_POD) and pod.node:
-            traces["a pod of Flannel"].append((pod.region, pod.node))
+            remnants["Flannel pod"].append((pod.region, pod.node))
     for node in nodes:
         key = (node.region, node.name)
         annotations = dict(node.annotations)
         if any(name.startswith(FLANNEL_ANNOTATION) for name in annotations):
-            traces["annotations of Flannel"].append(key)
+            remnants["Flannel annotations"].append(key)
         arguments = annotations.get(K3S_ARGUMENTS, "")
         if '"server"' in arguments:
-            for pattern, problem, wish in K3S_REQUIRED:
+            for pattern, problem, flag in K3S_REQUIRED:
                 if not pattern.search(arguments):
-                    traces[f"k3s was started without {wish}: {problem}"].append(key)
+                    remnants[f"k3s was started without {flag}: {problem}"].append(key)
     return conclude(
-        expected="no trace of Flannel is left on any node",
-        examined=sum((node.region, node.name) in told for node in nodes),
+        expected="no node has a Flannel device, pod, annotation or k3s setting",
+        examined=sum((node.region, node.name) in observed for node in nodes),
         what="nodes",
         violations=[
             Finding(
-                name_nodes(where, inventory),
-                "nothing of Flannel",
-                trace,
-                "Flannel ran there once, or still does; its VXLAN takes UDP 8472, which is Cilium's port too",
+                name_nodes(affected, inventory),
+                "Flannel to be disabled and removed",
+                remnant,
+                "Flannel is or was installed; its VXLAN port, UDP 8472, conflicts with Cilium's",
             )
-            for trace, where in sorted(traces.items())
+            for remnant, affected in sorted(remnants.items())
         ],
         gaps=[
             *gap_findings(inventory.gaps),
             *(
                 node_gap(node, "its network devices", forwarding.gaps)
                 for node in nodes
-                if (node.region, node.name) not in told
+                if (node.region, node.name) not in observed
             ),
         ],
-        remedy=file_first(
-            "cni.kind",
-            "start k3s with --flannel-backend=none and --disable-network-policy, then delete Flannel's devices",
-        ),
     )
 
 
 class _Underlay:
-    """What was measured between nodes, and what it says about the plan."""
+    """An index of the PMTUs measured between nodes."""
 
     def __init__(self, plan: Plan, mtu: Mtu) -> None:
         self._planned = plan.underlay.path_mtu
@@ -374,102 +367,103 @@ class _Underlay:
                 self._narrowest[_pair(path)] = path
 
     def between(self, source: Endpoint, target: Endpoint) -> PathMtu | None:
-        """The path between the nodes of two pods; where it was not measured, the narrowest between their regions."""
-        own = self._by_nodes.get(_nodes(source, target))
-        if own is not None and own.largest is not None:
-            return own
+        """Return the path between two pods' nodes or, if unmeasured, the lowest PMTU between their regions."""
+        direct = self._by_nodes.get(_nodes(source, target))
+        if direct is not None and direct.largest is not None:
+            return direct
         return self._narrowest.get((source.region, target.region))
 
     def unknown(self) -> list[Finding]:
-        """Pairs of regions between whose nodes no packet came through."""
+        """Return a gap for each region pair whose node probes all failed."""
         pairs = {_pair(path): path for path in self._paths if _pair(path) not in self._narrowest}
-        return [_unknown(path, "the largest packet that comes through") for path in pairs.values()]
+        return [_unknown(path, "a PMTU measurement") for path in pairs.values()]
 
     def remarks(self) -> list[str]:
-        """What belongs in the report though it breaks no promise yet."""
+        """Warn if the underlay PMTU is unmeasured or lower than planned."""
         if not self._paths:
-            return ["no probe runs in the nodes' network: the underlay's path MTU was not measured, the plan's counts"]
-        narrow: defaultdict[str, set[RegionPair]] = defaultdict(set)
+            return ["underlay PMTU not measured (no host-network probe pods); assuming underlay.path_mtu"]
+        below_plan: defaultdict[str, set[RegionPair]] = defaultdict(set)
         for pair, path in self._narrowest.items():
             if path.largest is not None and path.largest < self._planned:
-                narrow[_limit(path)].add(pair)
+                below_plan[_limit(path)].add(pair)
         return [
-            f"{_arrows(pairs)}: {limit} between nodes; planned are {self._planned}" for limit, pairs in narrow.items()
+            f"{_arrows(pairs)}, between nodes: {limit}; planned {self._planned}" for limit, pairs in below_plan.items()
         ]
 
     def black_holes(self) -> list[str]:
-        """Sizes that vanish between nodes without a word."""
+        """Warn about PMTU black holes between nodes."""
         holes: defaultdict[str, set[RegionPair]] = defaultdict(set)
         for path in self._paths:
             if path.refusal is Refusal.SILENCE:
                 holes[_limit(path)].add(_pair(path))
-        return [f"{_arrows(pairs)}: {limit} between nodes" for limit, pairs in sorted(holes.items())]
+        return [f"{_arrows(pairs)}, between nodes: {limit}" for limit, pairs in sorted(holes.items())]
 
 
-def _problem(path: PathMtu, usable: int, below: PathMtu | None, overhead: int) -> tuple[str, str, str] | None:
-    """What is wrong with a path between pods: expected, observed, cause. `below` is the path between their nodes."""
+def _problem(path: PathMtu, pod_mtu: int, node_path: PathMtu | None, overhead: int) -> tuple[str, str, str] | None:
+    """Return (expected, observed, cause) if a pod path violates NET-MTU-002."""
     largest = path.largest or 0
-    if largest < usable:
-        return f"packets of {usable} bytes pass unfragmented", _limit(path), _cause(path, below, overhead)
+    if largest < pod_mtu:
+        return f"packets of {pod_mtu} bytes pass unfragmented", _limit(path), _cause(path, node_path, overhead)
     if path.refused is None:
-        return f"packets of {usable + 1} bytes are refused", "they came through", "something on the way fragments them"
+        return f"packets of {pod_mtu + 1} bytes are rejected", "oversized packets were delivered", "a hop ignores DF"
     if path.refusal in (Refusal.LOCAL, Refusal.FRAGMENTATION_NEEDED):
         return None
+    expected = f"EMSGSIZE or ICMP Fragmentation Needed at {path.refused} bytes"
     if path.refusal is Refusal.SILENCE:
-        return f"packets of {path.refused} bytes are refused by name", _limit(path), _cause(path, below, overhead)
-    return f"packets of {path.refused} bytes are refused for their size", path.detail or "no reason", ""
+        return expected, _limit(path), _cause(path, node_path, overhead)
+    return expected, path.detail or "unknown error", ""
 
 
-def _cause(path: PathMtu, below: PathMtu | None, overhead: int) -> str:
-    narrow = below is not None and below.largest is not None and (path.refused or 0) + overhead > below.largest
-    if path.refusal is Refusal.SILENCE and narrow and below is not None:
+def _cause(path: PathMtu, node_path: PathMtu | None, overhead: int) -> str:
+    exceeds_underlay = (
+        node_path is not None and node_path.largest is not None and (path.refused or 0) + overhead > node_path.largest
+    )
+    if path.refusal is Refusal.SILENCE and exceeds_underlay and node_path is not None:
         return (
-            f"with {overhead} bytes of header they are larger than the {below.largest} that the underlay carries, the "
-            "outer packets must not be fragmented (DF), and nobody tells the pods"
+            f"with {overhead} bytes of overhead, packets exceed the underlay PMTU of {node_path.largest}; "
+            "the outer header has DF set, and no ICMP error reaches the pods"
         )
     if path.refusal is Refusal.SILENCE:
-        return "a hop with a smaller MTU, whose ICMP messages (type 3, code 4) are filtered; or a filter by size"
+        return "a hop has a lower MTU and its ICMP errors (type 3, code 4) are filtered, or a firewall filters by size"
     if path.refusal is Refusal.FRAGMENTATION_NEEDED:
-        return "pods go by a larger MTU than the tunnel or a hop behind it takes"
+        return "the pod MTU exceeds the MTU of the tunnel or a later hop"
     return path.detail
 
 
 def _limit(path: PathMtu) -> str:
-    """Where a path ends and who says so: "1400 bytes pass, larger ones vanish without a word: a black hole"."""
     if path.refusal is Refusal.SILENCE:
-        return f"{path.largest} bytes pass, and from {path.refused} on all vanish without a word: a black hole"
+        return f"PMTU {path.largest}, black hole from {path.refused} bytes"
     if path.refusal is Refusal.FRAGMENTATION_NEEDED:
-        says = f", which takes {path.reported}" if path.reported else ""
-        return f"{path.largest} bytes pass, and larger packets are refused by {path.refused_by}{says}"
+        next_hop = f" (next-hop MTU {path.reported})" if path.reported else ""
+        return f"PMTU {path.largest}, ICMP Fragmentation Needed from {path.refused_by}{next_hop}"
     if path.refusal is Refusal.LOCAL:
-        return f"{path.largest} bytes pass, as many as the sender's own device takes"
-    return f"{path.largest} bytes pass" + (f" ({path.detail})" if path.detail else "")
+        return f"PMTU {path.largest}, limited by the sender's MTU"
+    return f"PMTU {path.largest}" + (f" ({path.detail})" if path.detail else "")
 
 
-def _stalls(one: BulkTransfer, budget: float) -> Iterable[Finding]:
-    done = f"{megabytes(one.sent)} of {megabytes(one.wanted)} in {one.seconds:.1f} s"
-    again = f", {count(one.retransmits, 'segment')} sent again" if one.retransmits else ""
-    subject = f"{one.source.region} -> {one.target.region}"
-    if one.longest_stall > budget:
+def _stalls(transfer: BulkTransfer, budget: float) -> Iterable[Finding]:
+    progress = f"{megabytes(transfer.sent)} of {megabytes(transfer.wanted)} in {transfer.seconds:.1f} s"
+    retransmits = f", {count(transfer.retransmits, 'segment')} retransmitted" if transfer.retransmits else ""
+    subject = f"{transfer.source.region} -> {transfer.target.region}"
+    if transfer.longest_stall > budget:
         yield Finding(
             subject,
-            f"no standstill of more than {budget:g} s",
-            f"nothing was confirmed for {one.longest_stall:.1f} s: {done}{again}",
-            "full segments are lost again and again: a hop that drops large packets, or a rate limit without a queue",
+            f"no stall over {budget:g} s",
+            f"stalled for {transfer.longest_stall:.1f} s: {progress}{retransmits}",
+            "full-size segments are lost repeatedly: a PMTU black hole or a traffic policer",
         )
-    elif one.sent < one.wanted:
-        # Packets of every size get through, and too few of them: that is not a matter of their size.
+    elif transfer.sent < transfer.wanted:
+        # Slow but steady progress is not an MTU problem, so the finding names another layer.
         yield Finding(
             subject,
-            f"{megabytes(one.wanted)} to arrive",
-            f"{done}{again}",
-            "the path carries too little",
+            f"{megabytes(transfer.wanted)} to arrive",
+            f"{progress}{retransmits}",
+            "throughput is too low",
             Layer.ENCAPSULATION,
         )
 
 
 def _between_regions(plan: Plan, mtu: Mtu, *, on_host: bool) -> list[PathMtu]:
-    """The paths between pods, or between nodes, of different regions of the plan."""
     names = {region.name for region in plan.regions}
     return [
         path
@@ -481,34 +475,34 @@ def _between_regions(plan: Plan, mtu: Mtu, *, on_host: bool) -> list[PathMtu]:
 
 
 def _untried(plan: Plan, paths: Iterable[PathMtu]) -> list[Finding]:
-    tried = {_pair(path) for path in paths}
+    attempted = {_pair(path) for path in paths}
     return [
-        Finding(f"{a.name} -> {b.name}", "to be probed with large packets", "it was not")
+        Finding(f"{a.name} -> {b.name}", "a PMTU probe", "not probed")
         for a, b in plan.ordered_pairs()
-        if (a.name, b.name) not in tried
+        if (a.name, b.name) not in attempted
     ]
 
 
-def _unknown(path: PathMtu, what: str) -> Finding:
+def _unknown(path: PathMtu, expected: str) -> Finding:
     ends = [qualified((end.region, end.node)) for end in (path.source, path.target)]
     kind = "node" if path.source.on_host else "pod on"
-    return Finding(f"{kind} {ends[0]} -> {ends[1]}", what, path.detail or "no packet of any size was answered")
+    return Finding(f"{kind} {ends[0]} -> {ends[1]}", expected, path.detail or "no reply at any packet size")
 
 
 def _merged(
-    wrong: Mapping[tuple[RegionPair, tuple[str, str, str]], Collection[Endpoint]], paths: Iterable[PathMtu]
+    deviations: Mapping[tuple[RegionPair, tuple[str, str, str]], Collection[Endpoint]], paths: Iterable[PathMtu]
 ) -> list[Finding]:
-    """One finding for each thing that is wrong, with the pairs of regions, and how many senders it concerns."""
+    """Return one finding per distinct deviation, with its region pairs and the share of affected pods."""
     senders: defaultdict[RegionPair, set[Endpoint]] = defaultdict(set)
     for path in paths:
         senders[_pair(path)].add(path.source)
-    things: defaultdict[tuple[str, str, str], dict[RegionPair, int]] = defaultdict(dict)
-    for (pair, thing), sources in wrong.items():
-        things[thing][pair] = len(sources)
+    counts: defaultdict[tuple[str, str, str], dict[RegionPair, int]] = defaultdict(dict)
+    for (pair, deviation), sources in deviations.items():
+        counts[deviation][pair] = len(sources)
     findings = []
-    for (expected, observed, cause), pairs in sorted(things.items(), key=lambda item: -len(item[1])):
-        part, whole = sum(pairs.values()), sum(len(senders[pair]) for pair in pairs)
-        share = f" (from {part} of {whole} pods)" if part < whole else ""
+    for (expected, observed, cause), pairs in sorted(counts.items(), key=lambda entry: -len(entry[1])):
+        affected, total = sum(pairs.values()), sum(len(senders[pair]) for pair in pairs)
+        share = f" (from {affected} of {total} pods)" if affected < total else ""
         findings.append(Finding(_arrows(pairs), expected, observed + share, cause or None))
     return findings
 
@@ -526,5 +520,5 @@ def _nodes(source: Endpoint, target: Endpoint) -> tuple[str, str, str, str]:
 
 
 def _is_own(plan: Plan, pool: Pool) -> bool:
-    """Whether a cluster gives addresses of that pool to its own pods."""
+    """Return whether the pool allocates addresses to pods of its own cluster."""
     return not pool.disabled and pool.cidr.overlaps(plan.region(pool.region).pod_cidr)

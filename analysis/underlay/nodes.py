@@ -1,8 +1,7 @@
-"""NET-UNDR, from nodes and from outside: what the mesh lies on, before there is any mesh.
+"""Verify node connectivity, port exposure, kernel settings, capacity and clock offsets (NET-UNDR).
 
-A knock that is refused has proved the network: something answered. Whether anybody should have listened there is the
-business of those who speak about that service. From outside it is the other way round: a refusal says that packets of a
-stranger come through. Silence counts only where a control at the same address was answered.
+A refused connection shows that a port is unfiltered. That passes between nodes, where other requirements cover the
+listener, and fails from the internet. A timeout from the internet counts only if a control probe reached the address.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from typing import TypeAlias
 
 from analysis.core.cidr import read_address
 from analysis.core.fleet import Stand
-from analysis.core.formatting import NodeKey, file_first, listed, qualified, together
+from analysis.core.formatting import NodeKey, listed, qualified, together
 from analysis.core.plan import DatabasePlan, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_tested
 from analysis.facts import (
@@ -50,35 +49,32 @@ PRIVATE = tuple(
     IPv4Network(text)
     for text in ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "169.254.0.0/16", "127.0.0.0/8")
 )
-"""RFC 1918, RFC 6598, link-local and loopback: what no router of the internet forwards."""
+"""CIDRs that are not routed on the internet: RFC 1918, RFC 6598, link-local and loopback."""
 
 CLUSTER_DOORS = (Door.KUBELET, Door.API_SERVER, Door.ETCD, Door.TYPHA, Door.HEALTH)
 PROVED = frozenset({ProbeOutcome.OPEN, ProbeOutcome.REFUSED})
-"""What shows that the network carries packets there and back."""
+"""Outcomes that require a round trip to the target."""
 
 PROBE_LABEL = ("meshproof/owned", "true")
 MEBIBYTE = 1 << 20
 
 
-# --- between nodes --------------------------------------------------------------------------------------------------
-
-
 def judge_nodes_answer(plan: Plan, inventory: Inventory, matrix: ReachabilityMatrix) -> Verdict:
-    """NET-UNDR-006: every node answers pings from every node of the other regions at its private address."""
-    ends = matrix.endpoints
-    well = {agent.endpoint for agent in matrix.agents if agent.loopback_ok and not agent.error}
-    tries: dict[tuple[NodeKey, NodeKey], tuple[ProbeOutcome, str]] = {}
+    """Verify that nodes of different regions can ping each other's private address (NET-UNDR-006)."""
+    endpoints = matrix.endpoints
+    healthy = {agent.endpoint for agent in matrix.agents if agent.loopback_ok and not agent.error}
+    pings: dict[tuple[NodeKey, NodeKey], tuple[ProbeOutcome, str]] = {}
     for probe in matrix.among(Scope.BETWEEN_HOSTS, ProbeProtocol.ICMP):
-        source, target = ends[probe.source], ends[probe.target]
-        # A target need not be well to answer: its kernel does.
+        source, target = endpoints[probe.source], endpoints[probe.target]
+        # Only the source agent must be healthy: the target's kernel sends the echo reply.
         outcome = probe.outcome
-        if outcome is not ProbeOutcome.OPEN and probe.source not in well:
+        if outcome is not ProbeOutcome.OPEN and probe.source not in healthy:
             outcome = ProbeOutcome.INCONCLUSIVE
-        tries[(source.region, source.node), (target.region, target.node)] = outcome, probe.detail
+        pings[(source.region, source.node), (target.region, target.node)] = outcome, probe.detail
     nodes = planned_nodes(plan, inventory)
-    wanted = [(a, b) for a in nodes for b in nodes if a.region != b.region]
+    pairs = [(a, b) for a in nodes for b in nodes if a.region != b.region]
     results = {
-        ((a.region, a.name), (b.region, b.name)): tries.get(((a.region, a.name), (b.region, b.name))) for a, b in wanted
+        ((a.region, a.name), (b.region, b.name)): pings.get(((a.region, a.name), (b.region, b.name))) for a, b in pairs
     }
     failed = [
         (source, (target, result[0]))
@@ -86,15 +82,15 @@ def judge_nodes_answer(plan: Plan, inventory: Inventory, matrix: ReachabilityMat
         if result is not None and result[0] not in (ProbeOutcome.OPEN, ProbeOutcome.INCONCLUSIVE)
     ]
     return conclude(
-        expected="every node answers pings from every node of the other regions at its private address",
+        expected="every node replies to pings from every node of the other regions at its private address",
         examined=sum(result is not None for result in results.values()),
-        what="ordered pairs of nodes of different regions",
+        what="ordered cross-region node pairs",
         violations=[
             Finding(
                 f"{name_nodes(sources, inventory)} -> {name_nodes(targets, inventory)}",
-                "an answer to ping",
+                "an ICMP echo reply",
                 OUTCOME_WORDS[outcome],
-                "a route, a peering or a security group between the regions' networks; or the node itself",
+                "a route, peering or security group blocks traffic between the VPCs, or the node is down",
             )
             for sources, targets, outcome in _grouped(failed)
         ],
@@ -102,127 +98,124 @@ def judge_nodes_answer(plan: Plan, inventory: Inventory, matrix: ReachabilityMat
             *gap_findings([*inventory.gaps, *matrix.gaps]),
             *_untold_pairs(results, inventory, "a conclusive ping"),
         ],
-        remedy="compare route tables, peerings and security groups of the two regions (NET-UNDR-003, -004)",
     )
 
 
 def judge_private_paths(plan: Plan, underlay: Underlay) -> Verdict:
-    """NET-UNDR-007: no hop between two regions has a public address, and each region's nodes are reached so."""
-    told: defaultdict[tuple[str, str], list[Trace]] = defaultdict(list)
+    """Verify that no traceroute between regions has a public hop (NET-UNDR-007)."""
+    by_pair: defaultdict[tuple[str, str], list[Trace]] = defaultdict(list)
     for trace in underlay.traces:
-        told[trace.source.region, trace.target.region].append(trace)
-    wanted = [(a.name, b.name) for a, b in plan.ordered_pairs()]
+        by_pair[trace.source.region, trace.target.region].append(trace)
+    pairs = [(a.name, b.name) for a, b in plan.ordered_pairs()]
     public: dict[tuple[str, str], dict[IPv4Address, Trace]] = defaultdict(dict)
-    for pair in wanted:
-        for trace in told[pair]:
+    for pair in pairs:
+        for trace in by_pair[pair]:
             for hop in trace.hops:
                 if hop is not None and not is_private(hop, plan):
                     public[pair].setdefault(hop, trace)
     return conclude(
-        expected="no hop that answers between two regions has a public address",
-        examined=sum(trace.reached for pair in wanted for trace in told[pair]),
-        what="paths between nodes of different regions",
+        expected="no responding hop between two regions has a public address",
+        examined=sum(trace.reached for pair in pairs for trace in by_pair[pair]),
+        what="cross-region traceroutes",
         violations=[
             Finding(
                 f"{a} -> {b}",
-                "private addresses all the way",
-                f"{listed(hops)} on the way ({_path(next(iter(hops.values())))})",
-                "a route table sends the other region's network to a gateway instead of the peering",
+                "only private hops",
+                f"public hop {listed(hops)} (path {_path(next(iter(hops.values())))})",
+                "the route to the remote VPC targets a gateway instead of the peering",
             )
             for (a, b), hops in public.items()
         ],
         gaps=[
-            *_missing_traces(wanted, told),
+            *_missing_traces(pairs, by_pair),
             *gap_findings(underlay.gaps, "traces"),
         ],
     )
 
 
 def is_private(address: IPv4Address, plan: Plan) -> bool:
-    """Whether an address belongs to a planned network, or to those that the internet does not know."""
-    planned = [network for region in plan.regions for network in (region.node_cidr, region.network) if network]
-    return any(address in network for network in (*planned, *PRIVATE))
+    """Return whether an address is in a planned VPC or node CIDR, or is not routed on the internet."""
+    planned = [cidr for region in plan.regions for cidr in (region.node_cidr, region.network) if cidr]
+    return any(address in cidr for cidr in (*planned, *PRIVATE))
 
 
 def _missing_traces(
-    wanted: Iterable[tuple[str, str]], told: Mapping[tuple[str, str], Sequence[Trace]]
+    pairs: Iterable[tuple[str, str]], by_pair: Mapping[tuple[str, str], Sequence[Trace]]
 ) -> Iterable[Finding]:
-    for a, b in wanted:
-        traces = told.get((a, b), ())
+    for a, b in pairs:
+        traces = by_pair.get((a, b), ())
         if not any(trace.reached for trace in traces):
-            last = _path(traces[0]) if traces else "none was traced"
-            yield Finding(f"{a} -> {b}", "a path that leads to its end", last)
+            observed = _path(traces[0]) if traces else "not probed"
+            yield Finding(f"{a} -> {b}", "a complete traceroute", observed)
 
 
 def _path(trace: Trace) -> str:
-    hops = ", ".join("?" if hop is None else str(hop) for hop in trace.hops) or "no hop answered"
-    return hops if trace.reached else f"{hops}, and no answer from {trace.target.address}"
+    hops = ", ".join("?" if hop is None else str(hop) for hop in trace.hops) or "no hop replied"
+    return hops if trace.reached else f"{hops}, and no reply from {trace.target.address}"
 
 
 def judge_reflector_ports(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing, underlay: Underlay
 ) -> Verdict:
-    """NET-UNDR-009: the BGP ports of route reflectors of different regions are open to each other.
+    """Verify that TCP 179 is unfiltered between route reflectors of different regions (NET-UNDR-009)."""
+    md5_regions = {peering.region for peering in configuration.peerings if peering.authenticated}
+    established = {
+        (session.region, session.node, session.peer_address) for session in routing.sessions if session.established
+    }
+    reflector_nodes = {
+        (node.region, node.name) for region in plan.regions for node in reflectors(plan, inventory, region.name)
+    }
+    non_peer_outcomes: defaultdict[tuple[str, IPv4Address], list[ProbeOutcome]] = defaultdict(list)
+    for probe in underlay.port_probes:
+        if probe.role is Door.BGP and (probe.source.region, probe.source.node) not in reflector_nodes:
+            non_peer_outcomes[probe.source.region, probe.target.address].append(probe.outcome)
 
-    Where BGP is signed (RFC 2385), a kernel is silent to a peer's packets without a signature, and a knock bears none.
-    There an answer to another node of the same region proves the port, and a session where there is no other node: one
-    that is up outlives many a rule.
-    """
-    signed = {peering.region for peering in configuration.peerings if peering.authenticated}
-    up = {(session.region, session.node, session.peer_address) for session in routing.sessions if session.established}
-    mirrors = {(node.region, node.name) for region in plan.regions for node in reflectors(plan, inventory, region.name)}
-    neighbours: defaultdict[tuple[str, IPv4Address], list[ProbeOutcome]] = defaultdict(list)
-    for knock in underlay.knocks:
-        if knock.door is Door.BGP and (knock.source.region, knock.source.node) not in mirrors:
-            neighbours[knock.source.region, knock.target.address].append(knock.outcome)
-
-    def amend(knocker: Knocker, outcome: ProbeOutcome) -> ProbeOutcome:
-        source, target = knocker.source, knocker.target
+    # With TCP MD5 (RFC 2385), the kernel drops the probe's unsigned SYN if it comes from a peer's address. Probes from
+    # non-peers decide then. Session state is the last resort, because an established connection can outlive a rule.
+    def amend(spec: Knocker, outcome: ProbeOutcome) -> ProbeOutcome:
+        source, target = spec.source, spec.target
         if outcome is ProbeOutcome.DROPPED and configuration.gaps:
-            return ProbeOutcome.INCONCLUSIVE  # the session may be signed
-        if outcome is not ProbeOutcome.DROPPED or not signed & {source.region, target.region}:
+            return ProbeOutcome.INCONCLUSIVE  # the session may use TCP MD5
+        if outcome is not ProbeOutcome.DROPPED or not md5_regions & {source.region, target.region}:
             return outcome
-        if others := neighbours[source.region, target.address]:
+        if others := non_peer_outcomes[source.region, target.address]:
             return ProbeOutcome.OPEN if PROVED & set(others) else outcome
         session = (source.region, source.node, target.address), (target.region, target.node, source.address)
-        return ProbeOutcome.OPEN if up & set(session) else ProbeOutcome.INCONCLUSIVE
+        return ProbeOutcome.OPEN if established & set(session) else ProbeOutcome.INCONCLUSIVE
 
     return _judge_knocks(
         plan,
         inventory,
         underlay,
-        lambda knocker: knocker.door is Door.BGP and (knocker.source.region, knocker.source.node) in mirrors,
+        lambda spec: spec.role is Door.BGP and (spec.source.region, spec.source.node) in reflector_nodes,
         amend=amend,
         expected="the BGP port is not filtered between route reflectors of different regions",
-        what="connections between route reflectors of different regions",
-        remedy="let TCP 179 in from the other regions' node subnets",
+        what="cross-region connections between route reflectors",
     )
 
 
 def judge_mesh_ports(plan: Plan, inventory: Inventory, underlay: Underlay) -> Verdict:
-    """NET-UNDR-011: every node can open the port of the mesh's control plane in the other regions."""
+    """Verify that the mesh control plane port of remote regions is unfiltered for every node (NET-UNDR-011)."""
     return _judge_knocks(
         plan,
         inventory,
         underlay,
-        lambda knocker: knocker.door is Door.MESH_STORE,
+        lambda spec: spec.role is Door.MESH_STORE,
         expected="the mesh's control-plane port is not filtered between any node and the other regions",
-        what="connections to mesh control planes of other regions",
+        what="connections to remote mesh control planes",
         unknown=plan_doors(plan, inventory).gaps,
-        remedy="let that port in from the other regions' node subnets",
     )
 
 
 def judge_cluster_ports(plan: Plan, inventory: Inventory, underlay: Underlay) -> Verdict:
-    """NET-UNDR-018: the ports that nodes of one cluster need of each other are open."""
+    """Verify that Kubernetes and CNI ports are unfiltered within each cluster (NET-UNDR-018)."""
     return _judge_knocks(
         plan,
         inventory,
         underlay,
-        lambda knocker: knocker.door in CLUSTER_DOORS and knocker.source.region == knocker.target.region,
-        expected="the ports of kubelet, API server, etcd and the mesh are not filtered between nodes of one cluster",
-        what="connections between nodes of one cluster",
-        remedy="let these ports in from the region's own node subnet",
+        lambda spec: spec.role in CLUSTER_DOORS and spec.source.region == spec.target.region,
+        expected="kubelet, API server, etcd and CNI ports are not filtered within a cluster",
+        what="intra-cluster node connections",
     )
 
 
@@ -230,37 +223,24 @@ def _judge_knocks(
     plan: Plan,
     inventory: Inventory,
     underlay: Underlay,
-    concerns: Callable[[Knocker], bool],
+    selects: Callable[[Knocker], bool],
     *,
     expected: str,
     what: str,
-    remedy: str,
     unknown: Iterable[Finding] = (),
-    amend: Callable[[Knocker, ProbeOutcome], ProbeOutcome] = lambda _knocker, outcome: outcome,
+    amend: Callable[[Knocker, ProbeOutcome], ProbeOutcome] = lambda _spec, outcome: outcome,
 ) -> Verdict:
-    """Compare the knocks that the inventory asks for with those that were made.
-
-    Args:
-        plan: the plan.
-        inventory: what there is to knock at.
-        underlay: the knocks.
-        concerns: whether a knock is of the kind that is asked about.
-        expected: the promise.
-        what: what is counted.
-        remedy: what to do.
-        unknown: what there should be to knock at, and nobody knows.
-        amend: from a knock and its outcome to what else is known of it.
-    """
-    made = {
-        (knock.source.address, knock.target.address, knock.door, knock.port): (knock.outcome, knock.detail)
-        for knock in underlay.knocks
+    """Judge the planned port probes that `selects` accepts. `amend` can correct an outcome from other facts."""
+    observed = {
+        (probe.source.address, probe.target.address, probe.role, probe.port): (probe.outcome, probe.detail)
+        for probe in underlay.port_probes
     }
     results: dict[tuple[NodeKey, NodeKey, str], tuple[ProbeOutcome, str] | None] = {}
-    for knocker in filter(concerns, plan_doors(plan, inventory).knockers):
-        source, target = knocker.source, knocker.target
-        key = (source.region, source.node), (target.region, target.node), f"{knocker.door.value}, {knocker.port}"
-        result = made.get((source.address, target.address, knocker.door, knocker.port))
-        results[key] = None if result is None else (amend(knocker, result[0]), result[1])
+    for spec in filter(selects, plan_doors(plan, inventory).knockers):
+        source, target = spec.source, spec.target
+        key = (source.region, source.node), (target.region, target.node), f"{spec.role.value}, {spec.port}"
+        result = observed.get((source.address, target.address, spec.role, spec.port))
+        results[key] = None if result is None else (amend(spec, result[0]), result[1])
     failed: defaultdict[str, list[tuple[NodeKey, tuple[NodeKey, ProbeOutcome]]]] = defaultdict(list)
     for (start, end, port), result in results.items():
         if result is not None and result[0] not in PROVED and result[0] is not ProbeOutcome.INCONCLUSIVE:
@@ -278,124 +258,121 @@ def _judge_knocks(
         violations=[
             Finding(
                 f"{name_nodes(sources, inventory)} -> {name_nodes(targets, inventory)} ({port})",
-                "an open port",
+                "an unfiltered port",
                 OUTCOME_WORDS[outcome],
-                "a security group, or a packet filter of the node, keeps it out",
+                "a security group or host firewall blocks the port",
             )
-            for port, tries in failed.items()
-            for sources, targets, outcome in _grouped(tries)
+            for port, failures in failed.items()
+            for sources, targets, outcome in _grouped(failures)
         ],
         gaps=[
             *gap_findings(inventory.gaps),
             *unknown,
             *_untold_pairs(undecided, inventory, "a connection attempt"),
-            *(gap_findings(underlay.gaps) if not underlay.knocks else ()),
+            *(gap_findings(underlay.gaps) if not underlay.port_probes else ()),
         ],
-        remedy=remedy,
-        warnings=[f"{refused} of them were refused: packets come through, and nobody listens"] if refused else (),
+        warnings=[f"{refused} of the connections were refused: unfiltered port, but no listener"] if refused else (),
     )
 
 
 Result: TypeAlias = tuple[ProbeOutcome, str] | None
-"""What came of a try, and what the instrument said; None when it was not made."""
+"""The outcome and error detail of a probe; None if it did not run."""
 
 
 def _grouped(
     failed: Iterable[tuple[NodeKey, tuple[NodeKey, ProbeOutcome]]],
 ) -> Iterator[tuple[frozenset[NodeKey], list[NodeKey], ProbeOutcome]]:
-    """Tries that failed in the same way, those that started at the same nodes together."""
-    for sources, things in together(failed):
-        for outcome in dict.fromkeys(outcome for _target, outcome in things):
-            yield sources, [target for target, other in things if other is outcome], outcome
+    """Group failed probes into (sources, targets, outcome)."""
+    for sources, group in together(failed):
+        for outcome in dict.fromkeys(outcome for _target, outcome in group):
+            yield sources, [target for target, other in group if other is outcome], outcome
 
 
 def _untold_pairs(
-    results: Mapping[tuple[NodeKey, NodeKey], Result], inventory: Inventory, what: str
+    results: Mapping[tuple[NodeKey, NodeKey], Result], inventory: Inventory, expected: str
 ) -> Iterator[Finding]:
-    """Nodes from which nothing was tried, or in vain."""
+    """Yield gaps for node pairs whose probe is missing or inconclusive."""
     missing: dict[tuple[NodeKey, NodeKey], str] = {}
     for pair, result in results.items():
         if result is None:
-            missing[pair] = "none was made"
+            missing[pair] = "not probed"
         elif result[0] is ProbeOutcome.INCONCLUSIVE:
-            missing[pair] = result[1] or "it was inconclusive"
+            missing[pair] = result[1] or "inconclusive probe"
     for sources, targets in together(missing):
         reason = next(missing[source, target] for source in sorted(sources) for target in targets)
-        yield Finding(f"{name_nodes(sources, inventory)} -> {name_nodes(targets, inventory)}", what, reason)
-
-
-# --- from outside ---------------------------------------------------------------------------------------------------
+        yield Finding(f"{name_nodes(sources, inventory)} -> {name_nodes(targets, inventory)}", expected, reason)
 
 
 def judge_administration(plan: Plan, underlay: Underlay) -> Verdict:
-    """NET-UNDR-012: the operator can open SSH and the Kubernetes API of every region."""
-    knocks = [knock for knock in underlay.outside if knock.stand is Stand.OPERATOR]
-    doors = {Door.SSH: "SSH", Door.API_SERVER: "the Kubernetes API"}
-    told = {(knock.region, knock.door) for knock in knocks if knock.outcome is not ProbeOutcome.INCONCLUSIVE}
-    reasons = {(knock.region, knock.door): knock.detail for knock in knocks}
-    nobody = "nothing was tried from the operator's place" if not knocks else "nothing was tried there"
-    no_shell = "nothing was tried: it takes ssh in the environment file, or nodes with public addresses"
+    """Verify that an administrator can connect to SSH and the Kubernetes API in every region (NET-UNDR-012)."""
+    probes = [probe for probe in underlay.outside if probe.vantage is Stand.OPERATOR]
+    services = {Door.SSH: "SSH", Door.API_SERVER: "the Kubernetes API"}
+    conclusive = {(probe.region, probe.role) for probe in probes if probe.outcome is not ProbeOutcome.INCONCLUSIVE}
+    reasons = {(probe.region, probe.role): probe.detail for probe in probes}
+    not_probed = "not probed" if probes else "no probe ran from an administrator's host"
+    no_ssh = "not probed: needs the ssh section or nodes with public addresses"
     return conclude(
-        expected="the operator can open SSH and the Kubernetes API of every region",
-        examined=len(knocks),
-        what="connections from the operator",
+        expected="an administrator can connect to SSH and the Kubernetes API in every region",
+        examined=len(probes),
+        what="administrator connections",
         violations=[
             Finding(
-                f"{doors[knock.door]} of {_who(knock)} ({knock.address}:{knock.port})",
+                f"{services[probe.role]} of {_who(probe)} ({probe.address}:{probe.port})",
                 "an open port",
-                OUTCOME_WORDS[knock.outcome],
-                "nothing listens there"
-                if knock.outcome is ProbeOutcome.REFUSED
-                else "a security group does not know the operator's address, or the way back is missing",
+                OUTCOME_WORDS[probe.outcome],
+                "the port has no listener"
+                if probe.outcome is ProbeOutcome.REFUSED
+                else "a security group does not allow the administrator's address, or the return route is missing",
             )
-            for knock in knocks
-            if knock.outcome not in (ProbeOutcome.OPEN, ProbeOutcome.INCONCLUSIVE)
+            for probe in probes
+            if probe.outcome not in (ProbeOutcome.OPEN, ProbeOutcome.INCONCLUSIVE)
         ],
         gaps=[
             Finding(
                 f"{region.name}: {name}",
-                "to be tried by the operator",
-                reasons.get((region.name, door), no_shell if knocks and door is Door.SSH else nobody),
+                "a probe from an administrator's host",
+                reasons.get((region.name, role), no_ssh if probes and role is Door.SSH else not_probed),
             )
             for region in plan.regions
-            for door, name in doors.items()
-            if (region.name, door) not in told
+            for role, name in services.items()
+            if (region.name, role) not in conclusive
         ],
     )
 
 
 def known_to_the_internet(underlay: Underlay) -> frozenset[str]:
-    """Addresses that the internet leads to, as the operator's knock has shown: only there a stranger's silence tells.
+    """Return the public addresses and host names that responded to an administrator's probe.
 
-    Private ones are left out: the operator may come to them by a VPN or a jump host, and a stranger has neither.
+    These probes are the positive control for timeouts from the internet. Private addresses are excluded, because an
+    administrator may reach them through a VPN or bastion host.
     """
     return frozenset(
-        knock.address
-        for knock in underlay.outside
-        if knock.stand is Stand.OPERATOR and knock.outcome in PROVED and not _is_unroutable(knock.address)
+        probe.address
+        for probe in underlay.outside
+        if probe.vantage is Stand.OPERATOR and probe.outcome in PROVED and not _is_unroutable(probe.address)
     )
 
 
 def _is_unroutable(text: str) -> bool:
-    """Whether that is an address (and no host name) that no router of the internet forwards to."""
+    """Return whether `text` is a private IP address. A host name is assumed to be routable."""
     address = read_address(text)
-    return address is not None and any(address in network for network in PRIVATE)
+    return address is not None and any(address in cidr for cidr in PRIVATE)
 
 
 def judge_closed_to_the_internet(underlay: Underlay, networks: Networks) -> Verdict:
-    """NET-UNDR-014: tunnel, BGP, etcd and database ports stay closed to the internet."""
-    expected = "tunnel, BGP, etcd and database ports stay closed to the internet"
-    knocks = [knock for knock in underlay.outside if knock.stand is Stand.INTERNET]
+    """Verify that internal TCP ports do not respond to the internet (NET-UNDR-014)."""
+    expected = "tunnel, BGP, etcd and database ports are closed to the internet"
+    probes = [probe for probe in underlay.outside if probe.vantage is Stand.INTERNET]
     reached = known_to_the_internet(underlay)
-    tried = {knock.region for knock in knocks}
+    probed = {probe.region for probe in probes}
     open_ports: dict[tuple[NodeKey, tuple[str, ProbeOutcome]], None] = {}
-    unproved: dict[str, OutsideKnock] = {}
-    for knock in knocks:
-        if knock.outcome in PROVED:
-            open_ports[(knock.region, knock.node), (f"{knock.door.value}, {knock.port}", knock.outcome)] = None
-        elif knock.outcome is ProbeOutcome.INCONCLUSIVE or knock.address not in reached:
-            unproved.setdefault(knock.address, knock)
-    if not knocks and networks.instances and all(each.public_address is None for each in networks.instances):
+    unconfirmed: dict[str, OutsideKnock] = {}
+    for probe in probes:
+        if probe.outcome in PROVED:
+            open_ports[(probe.region, probe.node), (f"{probe.role.value}, {probe.port}", probe.outcome)] = None
+        elif probe.outcome is ProbeOutcome.INCONCLUSIVE or probe.address not in reached:
+            unconfirmed.setdefault(probe.address, probe)
+    if not probes and networks.instances and all(instance.public_address is None for instance in networks.instances):
         return conclude(
             expected=expected,
             examined=len(networks.instances),
@@ -405,112 +382,106 @@ def judge_closed_to_the_internet(underlay: Underlay, networks: Networks) -> Verd
         )
     return conclude(
         expected=expected,
-        examined=len(knocks),
+        examined=len(probes),
         what="connection attempts from the internet",
         violations=[
             Finding(
                 f"{listed(sorted(map(qualified, nodes)))}: {port}",
                 "closed to the internet",
-                "open" if outcome is ProbeOutcome.OPEN else "let in: nobody listens there now",
-                "a security group lets the whole internet in",
+                "open" if outcome is ProbeOutcome.OPEN else "unfiltered, but no listener",
+                "a security group allows this port from the internet",
             )
-            for nodes, things in together(open_ports)
-            for port, outcome in things
+            for nodes, group in together(open_ports)
+            for port, outcome in group
         ],
         gaps=[
             *(
                 Finding(
-                    f"{_who(knock)} ({address})",
-                    "an address that the internet leads to, as a connection of the operator would show",
-                    knock.detail if knock.outcome is ProbeOutcome.INCONCLUSIVE else "nobody was answered there",
+                    f"{_who(probe)} ({address})",
+                    "a public address confirmed by an administrator's connection",
+                    probe.detail if probe.outcome is ProbeOutcome.INCONCLUSIVE else "no control response",
                 )
-                for address, knock in unproved.items()
+                for address, probe in unconfirmed.items()
             ),
-            *(() if knocks else [Finding("the internet", "a place there to connect from", _why_not(underlay))]),
-            *gap_findings(gap for gap in underlay.gaps if gap.concerns("outside") or gap.region not in {"", *tried}),
+            *(() if probes else [Finding("the internet", "port probes", _why_not(underlay))]),
+            *gap_findings(gap for gap in underlay.gaps if gap.concerns("outside") or gap.region not in {"", *probed}),
         ],
-        remedy=file_first("regions[].node_cidr", "limit the sources of these rules to the node subnets"),
     )
 
 
 def _why_not(underlay: Underlay) -> str:
-    if Stand.INTERNET in underlay.stands:
-        return "no public address of a node is known"
-    return next((gap.error for gap in underlay.gaps if not gap.region), "there is none")
+    if Stand.INTERNET in underlay.vantages:
+        return "no node has a known public address"
+    return next((gap.error for gap in underlay.gaps if not gap.region), "no vantage point")
 
 
-def _who(knock: OutsideKnock) -> str:
-    return qualified((knock.region, knock.node)) if knock.node else knock.region
-
-
-# --- settings, sizes, clocks ----------------------------------------------------------------------------------------
+def _who(probe: OutsideKnock) -> str:
+    return qualified((probe.region, probe.node)) if probe.node else probe.region
 
 
 def judge_kernel_settings(plan: Plan, inventory: Inventory, underlay: Underlay) -> Verdict:
-    """NET-UNDR-017: nodes forward, let packet filters see what bridges carry, and go on so after a reboot.
-
-    Pods of Calico and Cilium are not on bridges, so a kernel without that module loses nothing.
-    """
-    told = {(setting.region, setting.node, setting.name): setting for setting in underlay.settings}
+    """Verify that IP forwarding and bridge netfilter are enabled and persist across reboots (NET-UNDR-017)."""
+    settings = {(setting.region, setting.node, setting.name): setting for setting in underlay.settings}
     violations: list[tuple[NodeKey, tuple[str, str, str]]] = []
     gaps = gap_findings(inventory.gaps)
-    blind: list[NodeKey] = []
+    unreadable: list[NodeKey] = []
     examined = 0
     for node in planned_nodes(plan, inventory):
         key = (node.region, node.name)
-        forward = told.get((*key, IP_FORWARD))
+        forward = settings.get((*key, IP_FORWARD))
         if forward is None:
             gaps.append(node_gap(node, "its kernel settings", underlay.gaps))
             continue
         examined += 1
-        violations += ((key, deviation) for deviation in _deviations(forward, told.get((*key, BRIDGE_FILTER))))
-        if not forward.persistent_told:
-            blind.append(key)
-    if blind:
+        violations += ((key, deviation) for deviation in _deviations(forward, settings.get((*key, BRIDGE_FILTER))))
+        if not forward.persistence_known:
+            unreadable.append(key)
+    if unreadable:
         gaps.append(
             Finding(
-                name_nodes(blind, inventory),
-                "files that set this at a reboot",
-                "the files that set this at a reboot could not be read, which takes ssh in the environment file",
+                name_nodes(unreadable, inventory),
+                "the boot-time sysctl configuration",
+                "sysctl files could not be read (needs the ssh section)",
             )
         )
     return conclude(
-        expected="nodes forward packets and will after a reboot",
+        expected="IP forwarding is enabled on every node and persists across reboots",
         examined=examined,
         what="nodes",
         violations=[
-            Finding(f"{name_nodes(nodes, inventory)}: {name}", wanted, seen, "a setting of the day, or an image's own")
-            for nodes, things in together(violations)
-            for name, wanted, seen in things
+            Finding(
+                f"{name_nodes(nodes, inventory)}: {name}", required, observed, "a runtime change or an OS image default"
+            )
+            for nodes, group in together(violations)
+            for name, required, observed in group
         ],
         gaps=gaps,
-        remedy="write it to a file in /etc/sysctl.d, and run sysctl --system",
     )
 
 
 def _deviations(forward: KernelSetting, bridge: KernelSetting | None) -> Iterator[tuple[str, str, str]]:
-    """What is otherwise than it should be: the setting, what is wanted of it, what is there."""
+    """Yield (sysctl, expected, observed). br_netfilter may be absent: Calico and Cilium use no bridge."""
     if forward.value != "1":
-        yield IP_FORWARD, "1", forward.value or "not there"
-    if forward.persistent_told and forward.persistent != "1":
-        seen = "no file sets it" if forward.persistent is None else f"files set it to {forward.persistent}"
-        yield IP_FORWARD, "1 after a reboot", seen
+        yield IP_FORWARD, "1", forward.value or "absent"
+    if forward.persistence_known and forward.persistent != "1":
+        observed = "not set at boot" if forward.persistent is None else f"set to {forward.persistent} at boot"
+        yield IP_FORWARD, "1 after a reboot", observed
     if bridge is not None and bridge.value not in ("", "1"):
-        yield BRIDGE_FILTER, "1, or no such module", bridge.value
-    if bridge is not None and bridge.persistent_told and bridge.persistent not in (None, "1"):
-        yield BRIDGE_FILTER, "1 after a reboot", f"files set it to {bridge.persistent}"
+        yield BRIDGE_FILTER, "1, or br_netfilter not loaded", bridge.value
+    if bridge is not None and bridge.persistence_known and bridge.persistent not in (None, "1"):
+        yield BRIDGE_FILTER, "1 after a reboot", f"set to {bridge.persistent} at boot"
 
 
 def judge_node_sizes(plan: Plan, inventory: Inventory) -> Verdict:
-    """NET-UNDR-019: a database pod fits on every node that takes pods, next to what runs there."""
-    expected = "a database pod fits on every node, next to the system pods"
+    """Verify that every schedulable node has allocatable capacity for a database pod (NET-UNDR-019)."""
+    expected = "every schedulable node has enough unrequested CPU and memory for a database pod"
     database = plan.database
     if database is None or (database.cpu is None and database.memory is None):
         return not_tested(expected, "needs database.cpu or database.memory", opt_in=True)
-    used: defaultdict[NodeKey, list[Pod]] = defaultdict(list)
+    pods_by_node: defaultdict[NodeKey, list[Pod]] = defaultdict(list)
     for pod in inventory.pods:
         if pod.node and PROBE_LABEL not in pod.labels and not _is_database(pod, database):
-            used[pod.region, pod.node].append(pod)
+            pods_by_node[pod.region, pod.node].append(pod)
     violations: list[tuple[NodeKey, tuple[str, str]]] = []
     gaps = gap_findings(inventory.gaps)
     examined = 0
@@ -518,31 +489,28 @@ def judge_node_sizes(plan: Plan, inventory: Inventory) -> Verdict:
         if not node.takes_pods:
             continue
         if node.cpu is None or node.memory is None:
-            gaps.append(node_gap(node, "its size", inventory.gaps))
+            gaps.append(node_gap(node, "its allocatable resources", inventory.gaps))
             continue
         examined += 1
-        pods = used[node.region, node.name]
+        pods = pods_by_node[node.region, node.name]
         cpu, memory = node.cpu - sum(pod.cpu for pod in pods), node.memory - sum(pod.memory for pod in pods)
-        if (short := _shortage(database, cpu, memory)) is not None:
-            violations.append(((node.region, node.name), short))
+        if (shortage := _shortage(database, cpu, memory)) is not None:
+            violations.append(((node.region, node.name), shortage))
     return conclude(
         expected=expected,
         examined=examined,
-        what="nodes",
+        what="schedulable nodes",
         violations=[
             Finding(
                 name_nodes(nodes, inventory),
-                wanted,
-                left,
-                "the machines are smaller than the database's requests ask for: its pods stay Pending",
+                required,
+                available,
+                "the nodes are too small for the database's resource requests, so its pods stay Pending",
             )
-            for nodes, things in together(violations)
-            for wanted, left in things
+            for nodes, group in together(violations)
+            for required, available in group
         ],
         gaps=gaps,
-        remedy=file_first(
-            "database.cpu and database.memory", "take larger machines, or ask for less in the database's StatefulSet"
-        ),
     )
 
 
@@ -551,65 +519,58 @@ def _is_database(pod: Pod, database: DatabasePlan) -> bool:
 
 
 def _shortage(database: DatabasePlan, cpu: int, memory: int) -> tuple[str, str] | None:
-    """What is wanted and what is left, when that is not enough."""
+    """Return (expected, observed) if the available millicores or bytes are insufficient."""
     if database.cpu is not None and cpu < database.cpu:
-        return f"{database.cpu} thousandths of a processor to spare", f"{max(0, cpu)} are left"
+        return f"{database.cpu}m CPU available", f"{max(0, cpu)}m CPU available"
     if database.memory is not None and memory < database.memory:
-        return f"{database.memory // MEBIBYTE} MiB to spare", f"{max(0, memory) // MEBIBYTE} MiB are left"
+        return f"{database.memory // MEBIBYTE} MiB available", f"{max(0, memory) // MEBIBYTE} MiB available"
     return None
 
 
 def judge_clocks(plan: Plan, inventory: Inventory, underlay: Underlay) -> Verdict:
-    """NET-UNDR-020: the clocks of any two nodes differ by less than the budget.
-
-    Each offset is known give or take an uncertainty; two clocks differ when they do so even if both are taken as near
-    to each other as that allows, and agree when they do so taken as far apart.
-    """
+    """Verify that the clocks of any two nodes differ by less than the budget (NET-UNDR-020)."""
     budget = plan.budgets.clock_offset.total_seconds()
-    told = {(clock.region, clock.node): clock for clock in underlay.clocks}
+    by_node = {(clock.region, clock.node): clock for clock in underlay.clocks}
     nodes = planned_nodes(plan, inventory)
-    clocks = [told[node.region, node.name] for node in nodes if (node.region, node.name) in told]
-    middle = median(clock.offset for clock in clocks) if clocks else 0.0
-    off: dict[NodeKey, ClockOffset] = {}
-    unsure: dict[NodeKey, ClockOffset] = {}
-    furthest = 0.0
+    clocks = [by_node[node.region, node.name] for node in nodes if (node.region, node.name) in by_node]
+    median_offset = median(clock.offset for clock in clocks) if clocks else 0.0
+    skewed: dict[NodeKey, ClockOffset] = {}
+    uncertain: dict[NodeKey, ClockOffset] = {}
+    max_offset = 0.0
     for a, b in combinations(clocks, 2):
-        apart, give = abs(a.offset - b.offset), a.uncertainty + b.uncertainty
-        furthest = max(furthest, apart + give)
-        if apart + give < budget:
+        offset, uncertainty = abs(a.offset - b.offset), a.uncertainty + b.uncertainty
+        max_offset = max(max_offset, offset + uncertainty)
+        if offset + uncertainty < budget:
             continue
-        if apart - give >= budget:
-            further = max(a, b, key=lambda clock: abs(clock.offset - middle))
-            off[further.region, further.node] = further
+        if offset - uncertainty >= budget:
+            outlier = max(a, b, key=lambda clock: abs(clock.offset - median_offset))
+            skewed[outlier.region, outlier.node] = outlier
         else:
-            vaguer = max(a, b, key=lambda clock: clock.uncertainty)
-            unsure[vaguer.region, vaguer.node] = vaguer
+            less_precise = max(a, b, key=lambda clock: clock.uncertainty)
+            uncertain[less_precise.region, less_precise.node] = less_precise
     limit = f"{budget * 1000:g} ms"
     return conclude(
         expected=f"the clocks of any two nodes differ by less than {limit}",
         examined=len(clocks),
-        measured=f"at most {furthest * 1000:.0f} ms apart, of {limit} allowed",
-        what="clocks",
+        measured=f"offset at most {max_offset * 1000:.0f} ms, budget {limit}",
+        what="node clocks",
         violations=[
             Finding(
                 qualified(key),
                 f"less than {limit} from every other node",
-                f"{_lead(clock.offset - middle)} most nodes, give or take {clock.uncertainty * 1000:.0f} ms",
-                "its time service does not run or follows another source",
+                f"{_lead(clock.offset - median_offset)} the median (uncertainty {clock.uncertainty * 1000:.0f} ms)",
+                "NTP is not running on the node, or uses a different time source",
             )
-            for key, clock in off.items()
+            for key, clock in skewed.items()
         ],
         gaps=[
             *gap_findings(inventory.gaps),
             *(
-                Finding(
-                    qualified(key), "an offset that tells", f"known only give or take {clock.uncertainty * 1000:.0f} ms"
-                )
-                for key, clock in unsure.items()
+                Finding(qualified(key), "a conclusive clock offset", f"uncertainty {clock.uncertainty * 1000:.0f} ms")
+                for key, clock in uncertain.items()
             ),
-            *(node_gap(node, "its clock", underlay.gaps) for node in nodes if (node.region, node.name) not in told),
+            *(node_gap(node, "its clock", underlay.gaps) for node in nodes if (node.region, node.name) not in by_node),
         ],
-        remedy="look at the time service of that node (chronyc tracking, timedatectl)",
     )
 
 
@@ -618,11 +579,8 @@ def _lead(seconds: float) -> str:
     return f"{size} {'ahead of' if seconds > 0 else 'behind'}"
 
 
-# --- a peering taken away -------------------------------------------------------------------------------------------
-
-
 class Phase(str, Enum):
-    """When a pair of regions was looked at."""
+    """A phase of the peering removal experiment."""
 
     BEFORE = "before"
     WITHOUT = "without the peering"
@@ -631,7 +589,7 @@ class Phase(str, Enum):
 
 @dataclass(frozen=True)
 class PairTrial:
-    """Pings from a node of one region to a node of another, in one of the phases."""
+    """The result of a node-to-node ping between two regions in one phase."""
 
     phase: Phase
     source: str
@@ -642,12 +600,7 @@ class PairTrial:
 
 @dataclass(frozen=True)
 class PeeringLoss:
-    """A peering that was taken away and given back, and what was seen of it.
-
-    Attributes:
-        a: one of the two regions.
-        b: the other.
-    """
+    """The results of removing and restoring the peering between regions `a` and `b`."""
 
     a: str
     b: str
@@ -656,38 +609,38 @@ class PeeringLoss:
 
 
 def judge_peering_lost(plan: Plan, loss: PeeringLoss) -> Verdict:
-    """NET-UNDR-008: without its peering, exactly that pair of regions is cut on the underlay."""
-    cut = {(loss.a, loss.b), (loss.b, loss.a)}
-    told = {(trial.phase, trial.source, trial.target): trial for trial in loss.trials}
+    """Verify that removing a peering disconnects only its own pair of regions (NET-UNDR-008)."""
+    disconnected = {(loss.a, loss.b), (loss.b, loss.a)}
+    pings = {(ping.phase, ping.source, ping.target): ping for ping in loss.trials}
     violations: list[Finding] = []
     gaps = gap_findings(loss.gaps)
     for phase in Phase:
         for a, b in plan.ordered_pairs():
             pair, subject = (a.name, b.name), f"{a.name} -> {b.name}, {phase.value}"
-            trial = told.get((phase, *pair))
-            if trial is None or trial.outcome is ProbeOutcome.INCONCLUSIVE:
-                gaps.append(Finding(subject, "a conclusive ping", trial.detail if trial else "none was sent"))
+            ping = pings.get((phase, *pair))
+            if ping is None or ping.outcome is ProbeOutcome.INCONCLUSIVE:
+                gaps.append(Finding(subject, "a conclusive ping", ping.detail if ping else "not probed"))
                 continue
-            answered = trial.outcome is ProbeOutcome.OPEN
-            wanted = phase is not Phase.WITHOUT or pair not in cut
-            if answered == wanted:
+            replied = ping.outcome is ProbeOutcome.OPEN
+            should_reply = phase is not Phase.WITHOUT or pair not in disconnected
+            if replied == should_reply:
                 continue
             if phase is Phase.BEFORE:
-                gaps.append(Finding(subject, "an answer, or nothing is shown by losing it", "no answer"))
-            elif answered:
-                cause = "their traffic takes another way than the peering: a gateway, or a third region"
-                violations.append(Finding(subject, "no answer", "an answer", cause))
+                gaps.append(Finding(subject, "a reply to the control ping", "no reply"))
+            elif replied:
+                cause = "traffic bypasses the peering through a gateway or a third region"
+                violations.append(Finding(subject, "no reply", "a reply", cause))
             else:
                 cause = (
-                    "the pair does not come back with its peering"
+                    "connectivity did not recover after the peering was restored"
                     if phase is Phase.AFTER
-                    else "its traffic leads through the peering of another pair"
+                    else "traffic transits the peering of another pair"
                 )
-                violations.append(Finding(subject, "an answer", "no answer", cause))
+                violations.append(Finding(subject, "a reply", "no reply", cause))
     return conclude(
-        expected=f"without the peering of {loss.a} and {loss.b}, that pair is cut on the underlay and no other",
+        expected=f"removing the peering of {loss.a} and {loss.b} disconnects only that pair on the underlay",
         examined=len(loss.trials),
-        what="pings between regions",
+        what="cross-region pings",
         violations=violations,
         gaps=gaps,
     )

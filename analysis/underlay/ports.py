@@ -1,4 +1,4 @@
-"""Which ports of nodes must be open to whom: what follows from the plan and from what the clusters list."""
+"""Derive from the plan and inventory which TCP ports of nodes to probe, and from which sources."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ PORTS = {
     Door.TYPHA: (5473,),
     Door.HEALTH: (4240,),
 }
-"""TCP ports by what is behind them. Those of the mesh store and of the database are configured."""
+"""Well-known TCP ports. Mesh control plane and database ports depend on the environment."""
 
 ADMINISTRATION = (Door.SSH, Door.API_SERVER)
 CLOSED_TO_THE_INTERNET = (Door.KUBELET, Door.ETCD, Door.BGP, Door.TYPHA, Door.HEALTH)
@@ -33,26 +33,26 @@ CLOSED_TO_THE_INTERNET = (Door.KUBELET, Door.ETCD, Door.BGP, Door.TYPHA, Door.HE
 
 @dataclass(frozen=True)
 class Knocker:
-    """A port to be knocked at, of a node or of a load balancer before nodes, and the node that does."""
+    """A planned TCP connect probe from a node to another node or, if `via_load_balancer`, to a load balancer."""
 
     source: Endpoint
     target: Endpoint
-    door: Door
+    role: Door
     port: int
     balanced: bool = False
 
 
 @dataclass(frozen=True)
 class Doors:
-    """What there is to knock at.
+    """The planned port probes and their targets.
 
     Attributes:
-        endpoints: all nodes that have an address.
-        knockers: the knocks between nodes.
-        control_planes: addresses of the nodes that an API server runs on.
-        stores: ports of the mesh store on nodes, by region; none where the store is the API server.
-        hidden_stores: regions with a mesh store of which no entrance is known.
-        database: ports of the database.
+        endpoints: all nodes with an InternalIP.
+        probe_specs: the probes that nodes send.
+        control_planes: addresses of the control plane nodes.
+        mesh_node_ports: NodePorts of clustermesh-apiserver in all regions.
+        unexposed_regions: Cilium regions where that Service has no known NodePort or load balancer.
+        database: the database's ports.
     """
 
     endpoints: tuple[Endpoint, ...]
@@ -64,94 +64,97 @@ class Doors:
 
     @property
     def gaps(self) -> list[Finding]:
-        """The entrances that are not known."""
+        """A gap for each mesh control plane that has no address to probe."""
         return [
             Finding(
                 f"cluster {region}",
-                "a port of nodes or a load balancer that leads to the mesh's control plane",
-                f"none is known of Service {'/'.join(STORE_SERVICE)}",
+                "a NodePort or load balancer for the mesh control plane",
+                f"no NodePort or load balancer found for Service {'/'.join(STORE_SERVICE)}",
             )
             for region in self.hidden_stores
         ]
 
-    def outside(self, stand: Stand, node: IPv4Address) -> Iterator[tuple[Door, int]]:
-        """What is tried from outside: what the operator must be able to open, and what nobody else may."""
-        if stand is Stand.OPERATOR:
-            for door in ADMINISTRATION:
-                if door is not Door.API_SERVER or node in self.control_planes:
-                    yield from ((door, port) for port in PORTS[door])
+    def outside(self, vantage: Stand, node: IPv4Address) -> Iterator[tuple[Door, int]]:
+        """Yield the ports of a node that must be open to administrators, or closed to any other vantage point."""
+        if vantage is Stand.OPERATOR:
+            for role in ADMINISTRATION:
+                if role is not Door.API_SERVER or node in self.control_planes:
+                    yield from ((role, port) for port in PORTS[role])
             return
-        for door in CLOSED_TO_THE_INTERNET:
-            yield from ((door, port) for port in PORTS[door])
+        for role in CLOSED_TO_THE_INTERNET:
+            yield from ((role, port) for port in PORTS[role])
         yield from ((Door.MESH_STORE, port) for port in self.stores)
         yield from ((Door.DATABASE, port) for port in self.database)
 
 
 def plan_doors(plan: Plan, inventory: Inventory) -> Doors:
-    """The knocks that follow from what clusters list.
+    """Plan a probe for each connection that nodes need.
 
-    Nodes of one cluster need each other's kubelet and health port, their control planes' API server and etcd, and
-    Typha; nodes of different clusters need the mesh store, at its port on nodes or else at its load balancer.
-    Reflectors need those of other clusters; that the others knock there too shows what a silence means where BGP is
-    signed.
+    Within a cluster these go to kubelet, API server, etcd, and Typha or Cilium health. Across clusters they go to the
+    mesh control plane and the route reflectors. Every node probes remote reflectors, because TCP MD5 makes the probes
+    between BGP peers time out.
     """
-    ends = [
+    endpoints = [
         Endpoint(node.region, node.name, node.name, node.internal_ip, on_host=True)
         for node in inventory.nodes
         if node.internal_ip is not None
     ]
-    servers = _ends_of(ends, (node for node in inventory.nodes if node.label(CONTROL_PLANE) is not None))
-    mirrors = {region.name: _ends_of(ends, reflectors(plan, inventory, region.name)) for region in plan.regions}
+    servers = _ends_of(endpoints, (node for node in inventory.nodes if node.label(CONTROL_PLANE) is not None))
+    route_reflectors = {
+        region.name: _ends_of(endpoints, reflectors(plan, inventory, region.name)) for region in plan.regions
+    }
     typha = {
         (pod.region, pod.node) for pod in inventory.pods if TYPHA_LABEL in pod.labels and pod.host_network and pod.node
     }
-    stores = {
+    mesh_services = {
         service.region: service
         for service in inventory.services
         if (service.namespace, service.name) == STORE_SERVICE and (service.node_ports or service.balancers)
     }
-    knockers: list[Knocker] = []
+    specs: list[Knocker] = []
     calico, cilium = plan.cni is Cni.CALICO_BGP, plan.cni is Cni.CILIUM_CLUSTERMESH
-    for source in ends:
-        neighbours = [end for end in ends if end.region == source.region and end != source]
-        strangers = [end for end in ends if end.region != source.region]
-        knockers += _knock(source, neighbours, Door.KUBELET)
-        knockers += _knock(source, (end for end in neighbours if end in servers), Door.API_SERVER)
+    for source in endpoints:
+        local = [target for target in endpoints if target.region == source.region and target != source]
+        remote = [target for target in endpoints if target.region != source.region]
+        specs += _knock(source, local, Door.KUBELET)
+        specs += _knock(source, (target for target in local if target in servers), Door.API_SERVER)
         if source in servers:
-            knockers += _knock(source, (end for end in neighbours if end in servers), Door.ETCD)
+            specs += _knock(source, (target for target in local if target in servers), Door.ETCD)
         if calico:
-            knockers += _knock(source, (end for end in neighbours if (end.region, end.node) in typha), Door.TYPHA)
-            knockers += _knock(source, (end for end in strangers if end in mirrors[end.region]), Door.BGP)
-            knockers += _knock(
-                source, (end for end in strangers if end in servers), Door.MESH_STORE, PORTS[Door.API_SERVER]
+            specs += _knock(source, (target for target in local if (target.region, target.node) in typha), Door.TYPHA)
+            specs += _knock(
+                source, (target for target in remote if target in route_reflectors[target.region]), Door.BGP
+            )
+            specs += _knock(
+                source, (target for target in remote if target in servers), Door.MESH_STORE, PORTS[Door.API_SERVER]
             )
         elif cilium:
-            knockers += _knock(source, neighbours, Door.HEALTH)
-            for end in strangers:
-                if end.region in stores:
-                    knockers += _knock(source, (end,), Door.MESH_STORE, stores[end.region].node_ports)
-            knockers += (
-                Knocker(source, end, Door.MESH_STORE, port, balanced=True)
-                for region, service in stores.items()
+            specs += _knock(source, local, Door.HEALTH)
+            for target in remote:
+                if target.region in mesh_services:
+                    specs += _knock(source, (target,), Door.MESH_STORE, mesh_services[target.region].node_ports)
+            specs += (
+                Knocker(source, target, Door.MESH_STORE, port, balanced=True)
+                for region, service in mesh_services.items()
                 if region != source.region
-                for end in _balancers_of(service)
+                for target in _balancers_of(service)
                 for port in service.ports
             )
     return Doors(
-        endpoints=tuple(ends),
-        knockers=tuple(knockers),
-        control_planes=frozenset(end.address for end in servers),
-        stores=tuple(sorted({port for service in stores.values() for port in service.node_ports})),
-        hidden_stores=tuple(region.name for region in plan.regions if cilium and region.name not in stores),
+        endpoints=tuple(endpoints),
+        knockers=tuple(specs),
+        control_planes=frozenset(target.address for target in servers),
+        stores=tuple(sorted({port for service in mesh_services.values() for port in service.node_ports})),
+        hidden_stores=tuple(region.name for region in plan.regions if cilium and region.name not in mesh_services),
         database=plan.database.ports if plan.database else (),
     )
 
 
 def _knock(
-    source: Endpoint, targets: Iterable[Endpoint], door: Door, ports: tuple[int, ...] | None = None
+    source: Endpoint, targets: Iterable[Endpoint], role: Door, ports: tuple[int, ...] | None = None
 ) -> Iterator[Knocker]:
     for target in targets:
-        yield from (Knocker(source, target, door, port) for port in (PORTS[door] if ports is None else ports))
+        yield from (Knocker(source, target, role, port) for port in (PORTS[role] if ports is None else ports))
 
 
 def _balancers_of(service: Service) -> list[Endpoint]:
@@ -159,6 +162,6 @@ def _balancers_of(service: Service) -> list[Endpoint]:
     return [Endpoint(service.region, name, name, address, on_host=True) for address, name in names.items()]
 
 
-def _ends_of(ends: Iterable[Endpoint], nodes: Iterable[Node]) -> list[Endpoint]:
+def _ends_of(endpoints: Iterable[Endpoint], nodes: Iterable[Node]) -> list[Endpoint]:
     names = {(node.region, node.name) for node in nodes}
-    return [end for end in ends if (end.region, end.node) in names]
+    return [endpoint for endpoint in endpoints if (endpoint.region, endpoint.node) in names]

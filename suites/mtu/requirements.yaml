@@ -5,8 +5,23 @@ depends_on: [NET-UNDR-006, NET-POD-001]
 
 requirements:
   NET-MTU-001:
-    title: The pod MTU plus the encapsulation header fits the declared path MTU and every measured one.
+    title: The pod MTU plus the encapsulation overhead fits the declared path MTU and every measured one.
     severity: critical
+    method:
+      observation: >-
+        Reads each probe pod's route or interface MTU towards other regions. With host-network probes, also measures the
+        path MTU (PMTU) between the nodes.
+      met: >-
+        The pod MTU plus the overhead is at most the lowest of `underlay.path_mtu`, the measured PMTU and the cloud's
+        limit (8500 bytes on AWS, 1500 on Azure).
+      violated: The sum exceeds that limit on some path.
+      inconclusive: >-
+        A probe failed, a pair of regions was not probed, a pod's MTU is unknown, or no packet passed between the nodes
+        of two regions.
+    remedy: >-
+      Check `underlay.path_mtu` and `cni.encapsulation` in the environment file. If the file is correct, set the CNI's
+      MTU to the lowest underlay PMTU minus the overhead (20 bytes for IP-in-IP, 50 for VXLAN or Geneve), and restart
+      the pods.
     layer: mtu
     per_path: true
     causes: [database-outage]
@@ -14,8 +29,24 @@ requirements:
     explains: [slow-pod-traffic]
 
   NET-MTU-002:
-    title: A packet of exactly the pod MTU crosses every pair of regions, and one byte more is refused with a reason.
+    title: A packet of exactly the pod MTU crosses every pair of regions, and one byte more is rejected with an error.
     severity: critical
+    method:
+      observation: >-
+        Searches for the PMTU with DF set, from a probe pod on every node to up to 24 pods of each other region. With
+        cloud facts, the security groups are also evaluated for ICMP type 3 code 4 (RFC 1191) from remote node CIDRs.
+      met: >-
+        Packets of the pod MTU pass, larger ones fail with EMSGSIZE or ICMP Fragmentation Needed, and no evaluated
+        security group denies that message. Fragmentation of outer packets produces a remark.
+      violated: >-
+        The PMTU is below the pod MTU, a larger packet is delivered or fails without such an error, or a security group
+        denies the ICMP message.
+      inconclusive: >-
+        A probe failed, a pair of regions was not probed, or no packet size got a reply. With cloud facts, also if an
+        instance or security group is missing.
+    remedy: >-
+      Lower the CNI's MTU to the reported PMTU and restart the pods, or raise the MTU of the limiting hop. Allow ICMP
+      type 3 code 4 along the path.
     layer: mtu
     per_path: true
     symptom_of: [pod-traffic-loss]
@@ -26,6 +57,16 @@ requirements:
   NET-MTU-003:
     title: A bulk transfer between any two regions finishes in both directions, with no stall over the budget.
     severity: critical
+    method:
+      observation: >-
+        Sends `bulk_bytes` over TCP between probe pods, once per ordered pair of regions. The timeout is 1 s per MB, and
+        at least 8 s.
+      met: Every transfer completes, with no interval between acknowledgements longer than `budgets.stall`.
+      violated: A transfer stalls for longer, or does not complete in time.
+      inconclusive: A transfer was not attempted or failed to start.
+    remedy: >-
+      For a stall, check NET-MTU-001 and NET-MTU-002 for a PMTU black hole. Otherwise, check the path for packet loss
+      and bandwidth limits.
     layer: mtu
     per_path: true
     symptom_of: [pod-traffic-loss]
@@ -38,6 +79,20 @@ requirements:
     severity: critical
     cni: [calico, cilium]
     needs: [node-probes, packet-capture]
+    method:
+      observation: >-
+        Sends marked UDP probes between pods of different regions, and captures them and their replies on the underlay
+        interfaces of both nodes. Large meshes are sampled.
+      met: >-
+        Every marked packet has the IP protocol of `cni.encapsulation`, the UDP port and VNI of the receiver's tunnel
+        device, and both nodes' InternalIPs in its outer header. An outer DF bit on VXLAN or Geneve produces a remark.
+      violated: A marked packet is not encapsulated, or one of these fields differs.
+      inconclusive: >-
+        A capture failed, overflowed or missed a successful probe, or no marked packet was captured in one direction
+        between two regions. Also if nodes or tunnel devices could not be read.
+    remedy: >-
+      Check `cni.encapsulation` in the environment file. If the file is correct, remove routes that bypass the tunnel
+      and any NAT between nodes, and configure the same tunnel port and VNI in all clusters.
     layer: encapsulation
     per_path: true
     symptom_of: [wrong-path, MESH-CP-014]
@@ -48,6 +103,18 @@ requirements:
     severity: critical
     cni: [calico, cilium]
     needs: [node-probes, packet-capture]
+    method:
+      observation: >-
+        Captures packets with an outer address in any `regions[].pod_cidr` on the nodes' underlay interfaces while
+        marked probes run. Also reads the mode of every enabled IP pool.
+      met: No such packet is captured. With `cni.cross_subnet`, packets within one region are exempt.
+      violated: Such a packet is captured, or a pool uses `CrossSubnet` although `cni.cross_subnet` is not set.
+      inconclusive: >-
+        A capture failed, overflowed or missed a successful probe, or no marked packet was captured in one direction
+        between two regions. Also if the pools could not be read.
+    remedy: >-
+      Check `cni.encapsulation` and `cni.cross_subnet` in the environment file. If the file is correct, set the pools'
+      mode to `Always`, remove routes that bypass the tunnel, and enable SNAT for traffic that leaves the mesh.
     layer: encapsulation
     symptom_of: [wrong-path]
     causes: [pod-traffic-loss]
@@ -57,12 +124,32 @@ requirements:
   NET-MTU-006:
     title: All clusters use the planned encapsulation, in the same mode.
     severity: critical
+    method:
+      observation: >-
+        Reads the encapsulation of each node's datapath, and of the enabled IP pools that overlap their cluster's pod
+        CIDR. If no datapath can be read, only the pools are judged.
+      met: All nodes and pools use `cni.encapsulation`, and all pools have the same mode.
+      violated: A node or pool uses another encapsulation, or a pool's mode differs from the majority.
+      inconclusive: A cluster's pools or some of the datapaths could not be read, or a cluster has neither.
+    remedy: >-
+      Check `cni.encapsulation` in the environment file. If the file is correct, configure the same `ipipMode` and
+      `vxlanMode` (Calico), or `routing-mode` and `tunnel-protocol` (Cilium), in all clusters.
     layer: encapsulation
     causes: [pod-traffic-loss]
 
   NET-MTU-007:
-    title: IP-in-IP is not used where the cloud drops it.
+    title: IP-in-IP is not used on Azure, which drops it.
     severity: critical
+    method:
+      observation: >-
+        Reads `cni.encapsulation` and the encapsulation of every node and IP pool, including disabled pools. Applies
+        only if `underlay.cloud` is `azure`.
+      met: None of them is IP-in-IP.
+      violated: The plan, a node or a pool uses IP-in-IP.
+      inconclusive: A cluster's datapaths or pools could not be read.
+    remedy: >-
+      Check `underlay.cloud` and `cni.encapsulation` in the environment file. If the file is correct, migrate all IP
+      pools to VXLAN.
     layer: encapsulation
     causes: [pod-traffic-loss]
 
@@ -70,14 +157,32 @@ requirements:
     title: Newly started pods have the same MTU in all clusters.
     severity: normal
     level: should
+    method:
+      observation: >-
+        Reads the route or interface MTU towards other regions in a probe pod on every node. Other pods are not
+        inspected.
+      met: All probe pods have the same MTU.
+      violated: The MTU on some node differs from the most common value.
+      inconclusive: A probe failed, or the pod MTU of a node or region is unknown.
+    remedy: Configure the same MTU in the CNI of every cluster, then restart the pods on the reported nodes.
     layer: mtu
     affects_service: false
 
   NET-MTU-009:
-    title: Tunnel packets from the outside host reach no pod.
+    title: Tunnel packets from the external host reach no pod.
     severity: critical
     cni: [calico, cilium]
     needs: [node-probes, outside]
+    method:
+      observation: >-
+        Sends crafted tunnel packets for a probe pod from the `outside` host to each node's public and private address.
+        As a control, nodes send equivalent packets before and after. IP-in-IP needs `probes.capture`.
+      met: >-
+        No external packet is delivered, control packets are, and at least one public address of each node responds to
+        the administrator.
+      violated: A pod receives an external packet.
+      inconclusive: A sender or pod failed, a pod received no control packet, or a node has no confirmed public address.
+    remedy: Restrict the tunnel protocol to the node CIDRs in security groups and host firewalls.
     layer: encapsulation
     affects_service: false
 
@@ -85,13 +190,33 @@ requirements:
     title: A large row written in each region is read intact in another.
     severity: critical
     needs: [database]
+    method:
+      observation: >-
+        Writes a large row through each region's database client and reads it through another region's. Small rows
+        between the same regions are the control.
+      met: Every large row is read back unchanged.
+      violated: A large row is missing or altered, although small rows arrive.
+      inconclusive: A region was not tested, or the small rows failed too.
+    remedy: Check NET-MTU-001 to NET-MTU-003 for the path between the reported regions.
     layer: mtu
     symptom_of: [pod-traffic-loss]
     depends_on: [DB-FORM-001]
 
   NET-MTU-011:
-    title: No device, pod, annotation or k3s setting of Flannel is left on any node.
+    title: No node has a Flannel device, pod, annotation or k3s setting.
     severity: normal
     cni: [cilium]
+    method:
+      observation: >-
+        Reads the network devices, pods and annotations of every node, including the k3s server arguments in
+        `k3s.io/node-args`.
+      met: >-
+        No node has a Flannel or `cni0` device, a `kube-flannel-*` pod or a Flannel annotation. Every k3s server runs
+        with `--flannel-backend=none` and `--disable-network-policy`.
+      violated: A node has one of these objects, or a k3s server lacks one of the flags.
+      inconclusive: Nodes or pods could not be listed, or a node's devices could not be read.
+    remedy: >-
+      Check `cni.kind` in the environment file. If the file is correct, start k3s with `--flannel-backend=none` and
+      `--disable-network-policy`, then delete Flannel's DaemonSet, devices and node annotations.
     layer: encapsulation
     causes: [pod-traffic-loss]

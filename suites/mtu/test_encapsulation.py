@@ -1,4 +1,4 @@
-"""MTU and encapsulation: what is on the wire, captured there, and whose packets nodes take in."""
+"""Check tunnel encapsulation with packet captures and crafted packets."""
 
 import pytest
 
@@ -15,11 +15,11 @@ def test_packets_between_clusters_are_encapsulated(plan, facts, evidence, requir
 
 @pytest.mark.requirement("NET-MTU-005")
 @pytest.mark.needs("node-probes", "packet-capture")
-def test_no_pod_address_is_outside(plan, facts, require):
+def test_no_pod_address_in_outer_headers(plan, facts, require):
     require(judge_no_bare_pods(plan, facts.addressing, facts.encapsulation))
 
 
 @pytest.mark.requirement("NET-MTU-009")
 @pytest.mark.needs("node-probes", "outside")
-def test_strangers_are_refused(plan, facts, require):
+def test_external_tunnel_packets_reach_no_pod(plan, facts, require):
     require(judge_strangers_refused(plan, facts.encapsulation, facts.underlay))

@@ -1,4 +1,4 @@
-"""MTU and encapsulation: packets fit through the tunnels, whole, and all clusters are set up alike for it."""
+"""Check pod MTUs, path MTUs, large transfers and consistent tunnel settings."""
 
 import pytest
 
@@ -15,12 +15,12 @@ from analysis.mtu.path_mtu import (
 
 
 @pytest.mark.requirement("NET-MTU-001")
-def test_pods_leave_room_for_the_header(plan, facts, require):
+def test_pod_mtu_allows_for_overhead(plan, facts, require):
     require(judge_room_for_header(plan, facts.mtu))
 
 
 @pytest.mark.requirement("NET-MTU-002")
-def test_the_pod_mtu_is_what_passes(plan, facts, require):
+def test_path_mtu_equals_pod_mtu(plan, facts, require):
     require(judge_exact_size(plan, facts.mtu))
 
 
@@ -30,17 +30,17 @@ def test_bulk_transfers_do_not_stall(plan, facts, require):
 
 
 @pytest.mark.requirement("NET-MTU-006")
-def test_clusters_encapsulate_alike(plan, facts, require):
+def test_encapsulation_is_consistent(plan, facts, require):
     require(judge_same_encapsulation(plan, facts.inventory, facts.addressing, facts.components))
 
 
 @pytest.mark.requirement("NET-MTU-007")
-def test_nothing_relies_on_ipip_where_it_is_dropped(plan, facts, require):
+def test_no_ipip_on_azure(plan, facts, require):
     require(judge_no_ipip(plan, facts.inventory, facts.addressing, facts.components))
 
 
 @pytest.mark.requirement("NET-MTU-008")
-def test_pods_have_one_mtu(plan, facts, require):
+def test_pod_mtu_is_consistent(plan, facts, require):
     require(judge_equal_mtu(plan, facts.inventory, facts.mtu))
 
 
@@ -51,5 +51,5 @@ def test_large_rows_cross_between_regions(plan, facts, require):
 
 
 @pytest.mark.requirement("NET-MTU-011")
-def test_flannel_is_gone(plan, facts, require):
+def test_flannel_is_removed(plan, facts, require):
     require(judge_no_flannel(plan, facts.inventory, facts.forwarding))

@@ -1,1 +1,1 @@
-"""Underlay: what the mesh lies on."""
+"""Checks of the underlay: VPCs, security groups and nodes."""

@@ -5,30 +5,82 @@ depends_on: [NET-UNDR-006]
 
 requirements:
   NET-UNDR-001:
-    title: Each region has exactly one network, and the regions are distinct.
+    title: Each region has exactly one VPC, and the regions are distinct.
     severity: blocker
     needs: [cloud-network]
+    method:
+      observation: >-
+        Reads the VPCs or VNets of every region from the cloud API or the file that `underlay.cloud_facts` names.
+      met: Each planned region has one VPC. A VPC in an unplanned region produces a remark.
+      violated: A region has several VPCs, has none although others were found, or occurs twice in the plan.
+      inconclusive: A region's VPCs could not be read, or no VPC was found in any region.
+    remedy: >-
+      Check `regions[].network` in the environment file. If the file is correct, identify the VPC that contains the
+      nodes, and delete or retag the others.
     layer: underlay
     causes: [underlay-outage]
 
   NET-UNDR-002:
-    title: Node subnets have a way to the internet through their region's own gateway.
+    title: >-
+      Every node subnet has a default route to its region's internet gateway, and every instance has a public address.
     severity: critical
     needs: [cloud-network]
+    method:
+      observation: >-
+        Reads route tables, internet gateways and instances from the cloud API or the file that `underlay.cloud_facts`
+        names.
+      met: >-
+        The route table of each `regions[].node_cidr` sends 0.0.0.0/0 to a gateway attached to its VPC (on Azure, to the
+        next hop `Internet`), and every instance has a public address.
+      violated: >-
+        A node subnet has no route table, its default route is missing or has another target (including a NAT gateway),
+        or an instance has no public address.
+      inconclusive: A region's route tables, gateways or instances could not be read.
+    remedy: >-
+      Check `regions[].node_cidr` in the environment file. If the file is correct, associate the subnet with a route
+      table whose default route targets the attached internet gateway, and assign public addresses. Waive this
+      requirement if the nodes are private by design.
     layer: underlay
     causes: [NET-POD-009, NET-DNS-012]
 
   NET-UNDR-003:
-    title: Every pair of networks is peered, and both ends report the peering as active.
+    title: Every pair of VPCs is peered, and both ends report the peering as active.
     severity: blocker
     needs: [cloud-network]
+    method:
+      observation: >-
+        Reads the peerings of every VPC or VNet from the cloud API or the file that `underlay.cloud_facts` names.
+      met: >-
+        Each VPC has an active peering with every other, whose remote CIDR, if reported, contains the remote
+        `regions[].node_cidr`. A peering with an unplanned VPC produces a remark.
+      violated: A peering end is missing or inactive, or its remote CIDR does not contain the remote node subnet.
+      inconclusive: A region's VPC or peerings could not be read.
+    remedy: >-
+      Check `regions[].network` and `node_cidr` in the environment file. If the file is correct, accept the peering in
+      the remote region, or recreate it.
     layer: underlay
     causes: [underlay-outage]
 
   NET-UNDR-004:
-    title: Every node subnet's route table sends remote node subnets into the right peering, and has no stale route.
+    title: Every node subnet routes remote node subnets through the matching peering, and has no stale blackhole route.
     severity: blocker
     needs: [cloud-network]
+    method:
+      observation: >-
+        Reads route tables and peerings from the cloud API or the file that `underlay.cloud_facts` names. Applies
+        longest prefix matching to every address of each remote node CIDR and, with native routing, of the pod and
+        routed service CIDRs.
+      met: >-
+        Every remote address is routed through the peering with its region, and there is no blackhole route. Azure's
+        default blackholes for entire private CIDRs are ignored unless they are the best match for a planned VPC
+        address.
+      violated: >-
+        A node subnet has no route table, a remote address has no route or a wrong target, or another blackhole route
+        exists.
+      inconclusive: A region's route tables or peerings could not be read.
+    remedy: >-
+      Check `regions[].node_cidr` in the environment file. If the file is correct, correct or delete the reported route.
+      Identify a peering by its remote VPC, because its name may be misleading.
     layer: underlay
     causes: [underlay-outage]
 
@@ -37,29 +89,70 @@ requirements:
     severity: critical
     cloud: azure
     needs: [cloud-network]
+    method:
+      observation: >-
+        Reads both ends of every VNet peering between planned regions from the cloud API or the file that
+        `underlay.cloud_facts` names.
+      met: >-
+        `allowVirtualNetworkAccess` and `allowForwardedTraffic` are true at every end.
+      violated: Either option is false at one end.
+      inconclusive: A region's peerings could not be read, an option was not reported, or there is no peering.
+    remedy: Enable both options at the reported end with `az network vnet peering update`.
     layer: underlay
     causes: [underlay-outage]
 
   NET-UNDR-006:
-    title: Every node answers pings from every node of the other regions at its private address.
+    title: Every node replies to pings from every node of the other regions at its private address.
     severity: blocker
     needs: [node-probes]
+    method:
+      observation: >-
+        Sends ICMP echo requests between the host-network probe pods of different regions. With cloud facts, the
+        security groups are also evaluated for echo requests from remote node CIDRs.
+      met: Every ordered pair of nodes gets a reply, and no evaluated security group denies the traffic.
+      violated: A ping from a healthy probe agent fails, or a security group denies it.
+      inconclusive: >-
+        Nodes could not be listed, a pair was not probed, or the agent that sent a failed ping was unhealthy. With cloud
+        facts, also if an instance or security group is missing.
+    remedy: >-
+      Check that the node is running, then compare the peerings (NET-UNDR-003), route tables (NET-UNDR-004) and security
+      groups of the two regions.
     layer: underlay
     symptom_of: [underlay-outage]
     causes: [underlay-outage]
 
   NET-UNDR-007:
-    title: No hop that answers a traceroute between two regions has a public address.
+    title: No hop that responds to a traceroute between two regions has a public address.
     severity: critical
     needs: [node-probes]
+    method:
+      observation: >-
+        Runs an ICMP traceroute of up to 8 hops from every node to up to 20 nodes of each other region. Hops that do not
+        respond are ignored.
+      met: >-
+        Every responding hop has an address in a planned VPC or node CIDR, or an RFC 1918, RFC 6598, link-local or
+        loopback address.
+      violated: A hop has any other address, even if the target was not reached.
+      inconclusive: A node's probe failed, or no traceroute reached its target for an ordered pair of regions.
+    remedy: Route the remote VPC CIDR through the peering instead of an internet or NAT gateway.
     layer: underlay
     symptom_of: [underlay-outage]
     causes: [pod-traffic-loss, wrong-path]
 
   NET-UNDR-008:
-    title: Removing the peering of the first two regions cuts that pair on the underlay and no other pair.
+    title: Removing the peering of the first two regions disconnects that pair on the underlay and no other pair.
     severity: normal
     needs: [cloud-network, disruption]
+    method:
+      observation: >-
+        Pings between nodes of every ordered pair of regions before the peering is removed, while it is absent and after
+        it is restored. Only the lab can remove a peering.
+      met: Pings between the two regions fail while the peering is absent. All other pings succeed.
+      violated: The two regions stay connected, another pair is disconnected, or a pair does not recover.
+      inconclusive: A ping failed before the removal, was not sent or was inconclusive.
+    remedy: >-
+      Give each pair of regions its own peering, and remove routes that send inter-region traffic through a gateway or a
+      third region.
     layer: underlay
     affects_service: false
     symptom_of: [underlay-outage]
@@ -69,14 +162,42 @@ requirements:
     severity: blocker
     cni: [calico]
     needs: [bgp, node-probes]
+    method:
+      observation: >-
+        Connects from every node to TCP 179 of the remote route reflectors. TCP MD5 (RFC 2385) drops probes between
+        peers, so with a BGP password the probes of the source region's other nodes decide or, if there are none, an
+        established session. With cloud facts, the security groups are also evaluated for remote node CIDRs.
+      met: >-
+        Every connection between route reflectors, or its substitute under TCP MD5, is accepted or refused, and no
+        evaluated security group denies it. A refusal produces a remark.
+      violated: A connection times out or is prohibited, or a security group denies it.
+      inconclusive: >-
+        There is no route reflector, a pair was not probed, or a timeout cannot be distinguished from TCP MD5. With
+        cloud facts, also if an instance or security group is missing.
+    remedy: Allow TCP 179 from the node CIDRs of the other regions in security groups and host firewalls.
     layer: underlay
     symptom_of: [underlay-outage]
     causes: [session-loss]
 
   NET-UNDR-010:
-    title: The underlay admits pod traffic, encapsulated as planned, between any two nodes.
+    title: The underlay allows pod traffic, encapsulated as planned, between any two nodes.
     severity: blocker
     needs: [node-probes]
+    method:
+      observation: >-
+        Sends crafted tunnel packets from every node to a probe pod on every other node, in two rounds. IP-in-IP needs
+        `probes.capture`. With cloud facts, the security groups are also evaluated for the tunnel protocol from all node
+        CIDRs. With native routing, only the security groups are evaluated, for TCP and UDP from all pod CIDRs.
+      met: >-
+        The packets reach the pod or are captured on its node, and no evaluated security group denies them. A drop on
+        the receiving node produces a remark.
+      violated: The packets of a node pair are lost while others pass, or a security group denies the traffic.
+      inconclusive: >-
+        A pair was not probed, the two rounds disagree, or no packet arrived on any node. With cloud facts, also if an
+        instance or security group is missing.
+    remedy: >-
+      Allow the tunnel protocol from all node CIDRs in security groups and host firewalls. The defaults are IP protocol
+      4 for IP-in-IP, UDP 4789 (Calico) or 8472 (Cilium) for VXLAN, and UDP 6081 for Geneve.
     layer: underlay
     symptom_of: [underlay-outage]
     causes: [session-loss]
@@ -86,67 +207,175 @@ requirements:
     severity: critical
     cni: [calico, cilium]
     needs: [node-probes]
+    method:
+      observation: >-
+        Connects from every node to TCP 6443 of the remote control plane nodes (Calico), or to the NodePorts and load
+        balancers of the remote `clustermesh-apiserver` Services (Cilium). With cloud facts, the security groups are
+        also evaluated for these ports on nodes.
+      met: >-
+        Every connection is accepted or refused, and no evaluated security group denies it. A refusal produces a remark.
+      violated: A connection times out or is prohibited, or a security group denies it.
+      inconclusive: >-
+        A probe is missing or inconclusive, there is no target, or a Service has neither a NodePort nor a load balancer.
+        With cloud facts, also if an instance or security group is missing.
+    remedy: Allow the reported port from the node CIDRs of the other regions in security groups and host firewalls.
     layer: underlay
     symptom_of: [underlay-outage]
     causes: [session-loss]
 
   NET-UNDR-012:
-    title: The operator can open SSH and the Kubernetes API of every region.
+    title: An administrator can connect to SSH and the Kubernetes API of every region.
     severity: normal
+    method:
+      observation: >-
+        Connects from the administrator's host to TCP 22 on every node's public address, and to TCP 6443 on control
+        plane nodes. SSH logins to nodes also count, as do the runner's API requests if it is that host.
+      met: Both services accept a connection in every region, and no connection fails.
+      violated: A connection is refused, times out or is prohibited.
+      inconclusive: A region has no conclusive probe of SSH or of the Kubernetes API.
+    remedy: >-
+      Check that the service is listening, that the security groups allow the administrator's source address, and that
+      the node subnet has a return route.
     layer: underlay
     affects_service: false
 
   NET-UNDR-013:
-    title: From outside the regions' networks, custom security group rules allow the planned ports and nothing else.
+    title: From outside the regions' VNets, custom security group rules allow the planned ports and nothing else.
     severity: normal
     cloud: azure
     needs: [cloud-network]
+    method:
+      observation: >-
+        Evaluates the network security groups of every instance, read from the cloud API or the file that
+        `underlay.cloud_facts` names. Azure's default rules and traffic between the planned VNets never count as excess.
+      met: TCP `underlay.open_ports` is allowed from `underlay.administrators`, and no custom rule allows anything else.
+      violated: >-
+        A planned port is denied, or a custom rule allows another source, protocol or port, even if a deny rule
+        overrides it.
+      inconclusive: An instance or security group is missing, or `underlay.administrators` is not set.
+    remedy: >-
+      Check `underlay.administrators` and `underlay.open_ports` in the environment file. If the file is correct, delete
+      or restrict the extra rule, or add the missing one.
     layer: underlay
     affects_service: false
 
   NET-UNDR-014:
-    title: Tunnel, BGP, etcd and database ports stay closed to the internet.
+    title: Tunnel, BGP, etcd and database ports are closed to the internet.
     severity: critical
     level: should
+    method:
+      observation: >-
+        Connects from the `outside` host to the kubelet, etcd, BGP, Typha, Cilium health, Cluster Mesh and database
+        ports on every node's public address. Tunnels send no response, so crafted tunnel packets are detected by a
+        capture on the node. With cloud facts, the security groups are also evaluated for instances with a public
+        address.
+      met: >-
+        No port responds, no external tunnel packet is captured, and no evaluated rule allows these ports from public
+        sources other than `underlay.administrators`. If that key is not set, only sources wider than /8 count.
+      violated: A connection is accepted or refused, an external tunnel packet reaches a node, or such a rule exists.
+      inconclusive: >-
+        The external probes did not run, an address did not respond to the administrator's control probe, or a capture
+        has no control packet. With cloud facts, also if an instance or security group is missing.
+    remedy: >-
+      Check `regions[].node_cidr` in the environment file. If the file is correct, restrict the source of the security
+      group rule to the node CIDRs, or delete the rule.
     layer: underlay
     affects_service: false
     # A security group that is open to the internet exposes the tunnel and DNS ports.
     explains: [NET-MTU-009, NET-DNS-017]
 
   NET-UNDR-015:
-    title: SSH and API access is limited to known source addresses.
+    title: Security groups limit SSH and the Kubernetes API to administrator and mesh CIDRs.
     severity: normal
     level: should
     needs: [cloud-network]
+    method:
+      observation: >-
+        Evaluates the security groups of every instance for TCP 22 and 6443, read from the cloud API or the file that
+        `underlay.cloud_facts` names.
+      met: >-
+        Both ports are allowed only from `underlay.administrators`, the planned VPC, pod and service CIDRs, and Azure's
+        platform address 168.63.129.16.
+      violated: A rule allows another source. If `underlay.administrators` is not set, only sources wider than /8 count.
+      inconclusive: An instance or security group is missing, or `underlay.administrators` is not set.
+    remedy: >-
+      Check `underlay.administrators` in the environment file. If the file is correct, restrict the rule's source to
+      those CIDRs.
     layer: underlay
     affects_service: false
 
   NET-UNDR-016:
-    title: Nodes may forward foreign addresses, or else every pod packet leaves encapsulated.
+    title: >-
+      The source/destination check is off, unless pod traffic is always encapsulated or uses VPC-assigned addresses.
     severity: critical
     cloud: aws
     needs: [cloud-network]
+    method:
+      observation: >-
+        Reads each instance's source/destination check from the cloud API or the file that `underlay.cloud_facts` names.
+        Also reads the IP pools that overlap a planned pod or service CIDR, including disabled pools.
+      met: >-
+        In every region, the check is off on all instances, all these pools always encapsulate, or the VPC allocates the
+        pod addresses.
+      violated: >-
+        An instance has the check on, and a pool of its cluster sends unencapsulated packets that the VPC would drop.
+      inconclusive: A region's instances, the state of the check or the IP pools could not be read.
+    remedy: >-
+      Check `cni.encapsulation` in the environment file. If the file is correct, set the pool's encapsulation mode to
+      `Always`, or disable the source/destination check on every instance.
     layer: underlay
     causes: [pod-traffic-loss, wrong-path, NET-ROUTE-010, NET-ROUTE-013, NET-MTU-006]
 
   NET-UNDR-017:
-    title: The kernel settings that forwarding needs are on, and are configured to persist across reboots.
+    title: The sysctls required for forwarding are enabled and persist across reboots.
     severity: critical
     needs: [node-probes]
+    method:
+      observation: >-
+        Reads `net.ipv4.ip_forward` and `net.bridge.bridge-nf-call-iptables` in each host-network probe pod, and the
+        sysctl files through a shell on the node. A k3s systemd unit counts as setting both at boot.
+      met: >-
+        `ip_forward` is 1, now and at boot. The bridge setting is 1 or absent, and no file disables it.
+      violated: Either setting is disabled now or at boot, or nothing enables `ip_forward` at boot.
+      inconclusive: A node's settings or files could not be read. Reading the files needs the `ssh` section.
+    remedy: Set the sysctl to 1 in a file in `/etc/sysctl.d`, and run `sysctl --system`.
     layer: underlay
     causes: [pod-traffic-loss, wrong-path]
 
   NET-UNDR-018:
-    title: The ports that nodes of one cluster need of each other are not filtered.
+    title: Kubernetes and CNI ports are not filtered between the nodes of a cluster.
     severity: critical
     needs: [node-probes]
+    method:
+      observation: >-
+        Connects within each cluster to the kubelet (TCP 10250), the API server (6443), and Typha (5473) or Cilium
+        health (4240). Control plane nodes also probe each other's etcd (2379, 2380). With cloud facts, the security
+        groups are also evaluated for these ports and, if the region has an ASN, for BGP.
+      met: >-
+        Every connection is accepted or refused, and no evaluated security group denies it. A refusal produces a remark.
+      violated: A connection times out or is prohibited, or a security group denies it.
+      inconclusive: >-
+        Nodes could not be listed, a probe is missing or inconclusive, or no cluster has two nodes. With cloud facts,
+        also if an instance or security group is missing.
+    remedy: Allow the reported ports from the region's own node CIDR in security groups and host firewalls.
     layer: underlay
     symptom_of: [underlay-outage]
     causes: [underlay-outage]
 
   NET-UNDR-019:
-    title: Every schedulable node has room for a database pod next to its other pods.
+    title: Every schedulable node has allocatable capacity for a database pod in addition to its other pods.
     severity: critical
+    method:
+      observation: >-
+        Subtracts the pods' resource requests from the allocatable CPU and memory of each schedulable node. Database and
+        probe pods are ignored. Needs `database.cpu` or `database.memory`.
+      met: The remainder is at least `database.cpu` and `database.memory` on every such node.
+      violated: A node has too little CPU or memory left.
+      inconclusive: >-
+        Nodes or pods could not be listed, a node reports no allocatable resources, or no node is schedulable.
+    remedy: >-
+      Check `database.cpu` and `database.memory` in the environment file. If the file is correct, use larger instances,
+      or lower the requests in the database's StatefulSet.
     layer: underlay
     causes: [database-outage, DB-FORM-017]
 
@@ -154,5 +383,15 @@ requirements:
     title: The clocks of any two nodes differ by less than the clock offset budget.
     severity: normal
     level: should
+    method:
+      observation: >-
+        Measures each node's clock against the runner's from a probe pod. The fastest of up to 8 exchanges gives the
+        offset, and half its round-trip time the uncertainty.
+      met: For every pair of nodes, the difference plus both uncertainties is below `budgets.clock_offset`.
+      violated: For some pair, the difference minus both uncertainties reaches the budget.
+      inconclusive: A node's clock could not be read, or the budget lies within the uncertainty.
+    remedy: >-
+      Check time synchronization on the reported node with `chronyc tracking` or `timedatectl`. Use the same time source
+      in all regions.
     layer: underlay
     causes: [database-outage, DB-FORM-022, SEC-TLS-012]

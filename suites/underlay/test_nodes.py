@@ -1,4 +1,4 @@
-"""Underlay: what nodes see of each other without any overlay."""
+"""Check node-to-node connectivity, kernel settings, node capacity and clock offsets."""
 
 import pytest
 
@@ -15,7 +15,7 @@ from analysis.underlay.nodes import (
 
 
 @pytest.mark.requirement("NET-UNDR-006")
-def test_nodes_answer_pings_across_regions(plan, facts, require):
+def test_nodes_ping_across_regions(plan, facts, require):
     require(judge_nodes_answer(plan, facts.inventory, facts.reachability))
 
 
@@ -26,31 +26,31 @@ def test_paths_between_regions_are_private(plan, facts, require):
 
 @pytest.mark.needs("bgp")
 @pytest.mark.requirement("NET-UNDR-009")
-def test_reflectors_can_open_each_others_bgp_port(plan, facts, require):
+def test_bgp_port_is_unfiltered(plan, facts, require):
     require(judge_reflector_ports(plan, facts.inventory, facts.configuration, facts.routing, facts.underlay))
 
 
 @pytest.mark.requirement("NET-UNDR-011")
-def test_nodes_can_open_remote_control_planes(plan, facts, require):
+def test_mesh_control_plane_port_is_unfiltered(plan, facts, require):
     require(judge_mesh_ports(plan, facts.inventory, facts.underlay))
 
 
 @pytest.mark.may_need("node-shell")
 @pytest.mark.requirement("NET-UNDR-017")
-def test_kernels_forward_and_go_on_doing_so(plan, facts, require):
+def test_ip_forwarding_is_persistent(plan, facts, require):
     require(judge_kernel_settings(plan, facts.inventory, facts.underlay))
 
 
 @pytest.mark.requirement("NET-UNDR-018")
-def test_nodes_of_a_cluster_can_open_each_others_ports(plan, facts, require):
+def test_intra_cluster_ports_are_unfiltered(plan, facts, require):
     require(judge_cluster_ports(plan, facts.inventory, facts.underlay))
 
 
 @pytest.mark.requirement("NET-UNDR-019")
-def test_nodes_have_room_for_the_database(plan, facts, require):
+def test_nodes_have_capacity_for_database(plan, facts, require):
     require(judge_node_sizes(plan, facts.inventory))
 
 
 @pytest.mark.requirement("NET-UNDR-020")
-def test_clocks_agree(plan, facts, require):
+def test_clock_offsets_are_within_budget(plan, facts, require):
     require(judge_clocks(plan, facts.inventory, facts.underlay))

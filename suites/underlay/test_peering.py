@@ -1,4 +1,4 @@
-"""Underlay: what the loss of one peering does."""
+"""Check that removing a VPC peering disconnects only its own pair of regions."""
 
 import pytest
 
@@ -8,10 +8,10 @@ from analysis.underlay.nodes import judge_peering_lost
 
 @pytest.mark.disruptive
 @pytest.mark.requirement("NET-UNDR-008")
-def test_a_lost_peering_cuts_its_own_pair_only(plan, peerings, evidence, require):
+def test_peering_loss_disconnects_only_its_pair(plan, peerings, evidence, require):
     if not peerings.can_be_lost:
         reason = "needs a lab: this provider cannot remove a peering"
-        require(not_tested("a pair of regions without its peering is cut, and no other pair", reason, opt_in=True))
+        require(not_tested("removing a peering disconnects only its own pair of regions", reason, opt_in=True))
         return
     a, b = (region.name for region in plan.regions[:2])
     loss = peerings.lose(a, b)

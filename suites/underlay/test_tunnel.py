@@ -1,4 +1,4 @@
-"""Underlay: what encapsulates the pods' traffic passes."""
+"""Check that the underlay carries tunnel packets between all nodes."""
 
 import pytest
 
@@ -7,5 +7,5 @@ from analysis.mtu.encapsulation import judge_tunnel_passes
 
 @pytest.mark.requirement("NET-UNDR-010")
 @pytest.mark.needs("node-probes")
-def test_the_encapsulation_passes(plan, facts, require):
+def test_underlay_carries_tunnel_packets(plan, facts, require):
     require(judge_tunnel_passes(plan, facts.inventory, facts.encapsulation))

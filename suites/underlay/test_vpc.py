@@ -1,4 +1,4 @@
-"""Underlay: what the cloud says of networks, peerings, routes and security groups."""
+"""Check the configuration of VPCs, peerings, route tables and security groups."""
 
 import pytest
 
@@ -24,55 +24,55 @@ from analysis.underlay.vpc import (
 
 
 @pytest.mark.requirement("NET-UNDR-001")
-def test_each_region_has_one_network(plan, facts, require):
+def test_each_region_has_one_vpc(plan, facts, require):
     require(judge_one_network_each(plan, facts.networks))
 
 
 @pytest.mark.requirement("NET-UNDR-002")
-def test_node_subnets_have_a_way_out(plan, facts, require):
+def test_node_subnets_route_to_internet(plan, facts, require):
     require(judge_ways_out(plan, facts.networks))
 
 
 @pytest.mark.requirement("NET-UNDR-003")
-def test_networks_are_peered_each_with_each(plan, facts, require):
+def test_vpcs_are_fully_peered(plan, facts, require):
     require(judge_peerings(plan, facts.networks))
 
 
 @pytest.mark.requirement("NET-UNDR-004")
-def test_routes_lead_into_the_matching_peering(plan, facts, require):
+def test_routes_target_matching_peering(plan, facts, require):
     require(judge_routes_to_regions(plan, facts.networks))
 
 
 @pytest.mark.requirement("NET-UNDR-005")
-def test_peerings_let_traffic_through(plan, facts, require):
+def test_peerings_allow_traffic(plan, facts, require):
     require(judge_peerings_permit(plan, facts.networks))
 
 
 @pytest.mark.requirement("NET-UNDR-006")
 @pytest.mark.supplementary
 @pytest.mark.needs("cloud-network")
-def test_security_groups_let_pings_in(plan, facts, require):
+def test_security_groups_allow_ping(plan, facts, require):
     require(judge_pings_let_in(plan, facts.networks))
 
 
 @pytest.mark.requirement("NET-UNDR-009")
 @pytest.mark.supplementary
 @pytest.mark.needs("cloud-network")
-def test_security_groups_let_reflectors_in(plan, facts, require):
+def test_security_groups_allow_bgp(plan, facts, require):
     require(judge_reflectors_let_in(plan, facts.inventory, facts.networks))
 
 
 @pytest.mark.requirement("NET-UNDR-010")
 @pytest.mark.supplementary
 @pytest.mark.needs("cloud-network")
-def test_security_groups_let_the_encapsulation_in(plan, facts, require):
+def test_security_groups_allow_tunnel(plan, facts, require):
     require(judge_tunnels_let_in(plan, facts.networks))
 
 
 @pytest.mark.requirement("NET-UNDR-011")
 @pytest.mark.supplementary
 @pytest.mark.needs("cloud-network")
-def test_security_groups_let_the_control_plane_in(plan, facts, require):
+def test_security_groups_allow_mesh_control_plane(plan, facts, require):
     require(judge_stores_let_in(plan, facts.inventory, facts.networks))
 
 
@@ -84,7 +84,7 @@ def test_security_groups_are_as_planned(plan, facts, require):
 @pytest.mark.requirement("NET-UNDR-014")
 @pytest.mark.supplementary
 @pytest.mark.needs("cloud-network")
-def test_security_groups_keep_the_internet_out(plan, facts, require):
+def test_security_groups_deny_internet(plan, facts, require):
     require(judge_closed_to_the_internet(plan, facts.inventory, facts.networks))
 
 
@@ -94,19 +94,19 @@ def test_administration_is_limited_to_known_addresses(plan, facts, require):
 
 
 @pytest.mark.requirement("NET-UNDR-016")
-def test_nodes_may_use_foreign_addresses_or_hide_them(plan, facts, require):
+def test_source_dest_check_permits_pod_traffic(plan, facts, require):
     require(judge_foreign_addresses(plan, facts.networks, facts.addressing))
 
 
 @pytest.mark.requirement("NET-UNDR-018")
 @pytest.mark.supplementary
 @pytest.mark.needs("cloud-network")
-def test_security_groups_let_neighbours_in(plan, facts, require):
+def test_security_groups_allow_intra_cluster_ports(plan, facts, require):
     require(judge_neighbours_let_in(plan, facts.inventory, facts.networks))
 
 
 @pytest.mark.requirement("NET-MTU-002")
 @pytest.mark.supplementary
 @pytest.mark.needs("cloud-network")
-def test_security_groups_let_size_reports_in(plan, facts, require):
+def test_security_groups_allow_pmtu_discovery(plan, facts, require):
     require(judge_size_reports_let_in(plan, facts.networks))

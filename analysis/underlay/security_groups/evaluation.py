@@ -1,10 +1,7 @@
-"""What security groups let in, by which rule, and how that compares with what is needed and what is forbidden.
+"""Evaluate security group rules against required and forbidden ingress traffic.
 
-Rules are data, and so are their answers: nothing is tried out at single addresses. Of a set of flows this says which
-part each rule decides about, so that a range that is one address short, or one port too wide, does not escape.
-
-On AWS there are only rules that let in, and all of them count. On Azure they are looked at in the order of their
-priorities, the first that matches decides, and of several groups each must let a packet in.
+Evaluation works on sets of flows, so it detects a rule that is off by one address or port. On AWS, any rule of any
+group can allow a packet. On Azure, the first match by priority decides, and every group must allow the packet.
 """
 
 from __future__ import annotations
@@ -55,13 +52,13 @@ NOT_THE_INTERNET = tuple(
         "224.0.0.0/3",
     )
 )
-"""What no router of the internet forwards (RFC 6890), multicast and what lies above it."""
+"""Special-purpose (RFC 6890), multicast and reserved CIDRs that are not routed on the internet."""
 
 CLOUDS_OWN = IPv4Network("168.63.129.16/32")
-"""Azure itself: the health probes of its load balancers. No customer's packet bears this source."""
+"""The source of Azure's load balancer health probes. Customers cannot send from it."""
 
 WIDE = 8
-"""Prefix length: shorter ones hold a good part of the internet."""
+"""A source with a shorter prefix is too large to be an administrator's network."""
 
 _DOOR_NAMES = {
     Door.SSH: "SSH",
@@ -71,14 +68,14 @@ _DOOR_NAMES = {
     Door.BGP: "BGP",
     Door.TYPHA: "Typha",
     Door.HEALTH: "health probes",
-    Door.MESH_STORE: "the mesh's control plane",
+    Door.MESH_STORE: "the mesh control plane",
     Door.DATABASE: "the database",
 }
 
 
 @dataclass(frozen=True)
 class Part:
-    """Flows that one rule decides about; `rule` is None for those that no rule speaks of, which are kept out."""
+    """The flows that one rule allows or denies. `rule` is None for the implicit deny."""
 
     flows: Flows
     allowed: bool
@@ -87,7 +84,7 @@ class Part:
 
 @dataclass(frozen=True)
 class Guard:
-    """Security groups of a region, and the instances that exactly these guard."""
+    """A set of security groups and the instances that have exactly this set attached."""
 
     region: str
     groups: tuple[SecurityGroup, ...]
@@ -95,7 +92,7 @@ class Guard:
 
     @property
     def name(self) -> str:
-        """As a finding's subject begins: "us-east-1: security group mesh-nodes"."""
+        """The subject prefix for findings, such as "us-east-1: security group mesh-nodes"."""
         return f"{self.region}: security group {' with '.join(group.name for group in self.groups)}"
 
     @property
@@ -103,14 +100,14 @@ class Guard:
         """The rules of all the groups."""
         return chain.from_iterable(group.rules for group in self.groups)
 
-    def decide(self, wanted: Flows) -> list[Part]:
-        """Which part of the flows each rule decides about, and how."""
-        return decide(self.groups, wanted)
+    def decide(self, traffic: Flows) -> list[Part]:
+        """Partition the flows by the rule that decides them."""
+        return decide(self.groups, traffic)
 
 
 @dataclass(frozen=True)
 class Need:
-    """Flows that nodes of a region need to receive, and what for ("BGP")."""
+    """Flows that a region's nodes must receive. `purpose` is a label such as "BGP"."""
 
     region: str
     what: str
@@ -118,7 +115,7 @@ class Need:
 
 
 def flows_of(rule: SecurityRule) -> Flows:
-    """Everything that a rule speaks of. Ports without a protocol are those of TCP and UDP."""
+    """Return the flows that a rule matches. Ports without a protocol apply to TCP and UDP."""
     if rule.icmp is not None:
         return flows(rule.sources, ICMP, icmp_detail(*rule.icmp))
     if rule.ports is not None:
@@ -127,18 +124,18 @@ def flows_of(rule: SecurityRule) -> Flows:
     return flows(rule.sources, rule.protocol)
 
 
-def decide(groups: Sequence[SecurityGroup], wanted: Flows) -> list[Part]:
-    """Which part of the flows each rule of the groups decides about, and how. Parts share nothing."""
-    parts, passed = [], [Part(wanted, True, None)]
+def decide(groups: Sequence[SecurityGroup], traffic: Flows) -> list[Part]:
+    """Partition the flows into disjoint sets by the rule that decides them."""
+    decisions, passed = [], [Part(traffic, True, None)]
     for rules in _chains(groups):
-        decided = [part for before in passed for part in _first_match(rules, before.flows)]
-        parts += [part for part in decided if not part.allowed]
-        passed = [part for part in decided if part.allowed]
-    return [*passed, *parts]
+        decided = [decision for previous in passed for decision in _first_match(rules, previous.flows)]
+        decisions += [decision for decision in decided if not decision.allowed]
+        passed = [decision for decision in decided if decision.allowed]
+    return [*passed, *decisions]
 
 
 def _chains(groups: Sequence[SecurityGroup]) -> Iterator[Sequence[SecurityRule]]:
-    """Lists of rules of which each must let a packet in: groups with priorities one by one, all others together."""
+    """Yield rule chains that must all allow a packet: one per Azure group, and one for all AWS groups."""
     ordered = [group for group in groups if any(rule.priority is not None for rule in group.rules)]
     for group in ordered:
         yield sorted(group.rules, key=lambda rule: rule.priority or 0)
@@ -146,28 +143,28 @@ def _chains(groups: Sequence[SecurityGroup]) -> Iterator[Sequence[SecurityRule]]
         yield [rule for group in groups if group not in ordered for rule in group.rules]
 
 
-def _first_match(rules: Sequence[SecurityRule], wanted: Flows) -> Iterator[Part]:
+def _first_match(rules: Sequence[SecurityRule], traffic: Flows) -> Iterator[Part]:
     for rule in rules:
-        if not wanted:
+        if not traffic:
             return
-        spoken_of = flows_of(rule)
-        if matched := wanted & spoken_of:
+        rule_flows = flows_of(rule)
+        if matched := traffic & rule_flows:
             yield Part(matched, rule.allow, rule)
-            wanted -= spoken_of
-    if wanted:
-        yield Part(wanted, False, None)
+            traffic -= rule_flows
+    if traffic:
+        yield Part(traffic, False, None)
 
 
 def guards(plan: Plan, networks: Networks) -> tuple[list[Guard], list[Finding]]:
-    """Who guards the nodes of the planned regions, and what could not be learned about that."""
+    """Group the instances of planned regions by their security groups. Also return gaps for missing facts."""
     known = {(group.region, group.name): group for group in networks.security_groups}
-    guarded: dict[tuple[str, tuple[str, ...]], list[Instance]] = {}
+    by_groups: dict[tuple[str, tuple[str, ...]], list[Instance]] = {}
     gaps = gap_findings(networks.gaps, "security_groups", "instances")
     for region in plan.regions:
         instances = [instance for instance in networks.instances if instance.region == region.name]
         if len(instances) < region.node_count:
             gaps.append(
-                Finding(f"instances of {region.name}", f"{region.node_count} to be observed", f"{len(instances)} were")
+                Finding(f"instances of {region.name}", f"{region.node_count} instances", f"{len(instances)} observed")
             )
         for instance in instances:
             missing = [name for name in instance.groups if (region.name, name) not in known]
@@ -176,71 +173,66 @@ def guards(plan: Plan, networks: Networks) -> tuple[list[Guard], list[Finding]]:
                     Finding(
                         f"{region.name}: instance {instance.node or instance.address}",
                         "the rules of its security groups to be observed",
-                        f"nothing is known of {listed(missing)}" if missing else "no security group was told",
+                        f"no facts for {listed(missing)}" if missing else "no security group reported",
                     )
                 )
             else:
-                guarded.setdefault((region.name, tuple(sorted(instance.groups))), []).append(instance)
+                by_groups.setdefault((region.name, tuple(sorted(instance.groups))), []).append(instance)
     return [
         Guard(region, tuple(known[region, name] for name in names), tuple(instances))
-        for (region, names), instances in guarded.items()
+        for (region, names), instances in by_groups.items()
     ], gaps
 
 
-# --- what is needed -------------------------------------------------------------------------------------------------
-
-
 def tunnel_needs(plan: Plan) -> list[Need]:
-    """The encapsulation, between any two nodes."""
+    """Require the planned tunnel protocol from all node CIDRs."""
     match plan.encapsulation:
         case Encapsulation.NONE:
             return []
         case Encapsulation.IPIP:
-            what, protocol, port = "IP-in-IP", IPIP, EVERY_DETAIL
+            purpose, protocol, port = "IP-in-IP", IPIP, EVERY_DETAIL
         case Encapsulation.VXLAN:
             number = CILIUM_VXLAN_PORT if plan.cni is Cni.CILIUM_CLUSTERMESH else VXLAN_PORT
-            what, protocol, port = "VXLAN", UDP, (number, number)
+            purpose, protocol, port = "VXLAN", UDP, (number, number)
         case Encapsulation.GENEVE:
-            what, protocol, port = "Geneve", UDP, (GENEVE_PORT, GENEVE_PORT)
+            purpose, protocol, port = "Geneve", UDP, (GENEVE_PORT, GENEVE_PORT)
     nodes = [region.node_cidr for region in plan.regions]
-    return [Need(region.name, f"the tunnel ({what})", flows(nodes, protocol, port)) for region in plan.regions]
+    return [Need(region.name, f"the tunnel ({purpose})", flows(nodes, protocol, port)) for region in plan.regions]
 
 
 def pod_needs(plan: Plan) -> list[Need]:
-    """TCP and UDP between any two pods: without encapsulation, security groups see pod addresses."""
+    """Require TCP and UDP from all pod CIDRs: without encapsulation, security groups filter on pod addresses."""
     pods = [region.pod_cidr for region in plan.regions]
     needed = union(flows(pods, protocol, (1, 65535)) for protocol in (TCP, UDP))
     return [Need(region.name, "pod traffic", needed) for region in plan.regions]
 
 
-def icmp_needs(plan: Plan, what: str, detail: Interval) -> list[Need]:
-    """ICMP of that type and code, from the nodes of the other regions."""
+def icmp_needs(plan: Plan, purpose: str, detail: Interval) -> list[Need]:
+    """Require an ICMP type and code (see `icmp_detail`) from remote node CIDRs."""
     return [
-        Need(region.name, what, flows([other.node_cidr for other in plan.others(region.name)], ICMP, detail))
+        Need(region.name, purpose, flows([other.node_cidr for other in plan.others(region.name)], ICMP, detail))
         for region in plan.regions
     ]
 
 
-def door_needs(plan: Plan, doors: Doors, wanted: Iterable[Door], *, across: bool) -> list[Need]:
-    """TCP ports that nodes need of each other: of other regions where `across`, else of their own."""
-    choice = frozenset(wanted)
-    found: dict[tuple[str, Door], Flows] = {}
-    for source, target, door, port in sorted(
+def door_needs(plan: Plan, port_plan: Doors, roles: Iterable[Door], *, across: bool) -> list[Need]:
+    """Require the TCP ports of these roles, from remote node CIDRs if `cross_region`, else from the local one."""
+    selected = frozenset(roles)
+    required: dict[tuple[str, Door], Flows] = {}
+    for source, target, role, port in sorted(
         {
-            (knocker.source.region, knocker.target.region, knocker.door, knocker.port)
-            for knocker in doors.knockers
-            if knocker.door in choice
-            and not knocker.balanced
-            and (knocker.source.region != knocker.target.region) is across
+            (spec.source.region, spec.target.region, spec.role, spec.port)
+            for spec in port_plan.knockers
+            if spec.role in selected and not spec.balanced and (spec.source.region != spec.target.region) is across
         }
     ):
         needed = flows([plan.region(source).node_cidr], TCP, (port, port))
-        found[target, door] = found.get((target, door), NOTHING) | needed
-    return [Need(region, _DOOR_NAMES[door], needed) for (region, door), needed in found.items()]
+        required[target, role] = required.get((target, role), NOTHING) | needed
+    return [Need(region, _DOOR_NAMES[role], needed) for (region, role), needed in required.items()]
 
 
 def inner_bgp_needs(plan: Plan) -> list[Need]:
-    """BGP between the nodes of a cluster and its reflectors, where there is BGP."""
+    """Require BGP from the local node CIDR in each region that has an ASN."""
     return [
         Need(region.name, _DOOR_NAMES[Door.BGP], flows([region.node_cidr], TCP, (port, port)))
         for region in plan.regions
@@ -249,55 +241,52 @@ def inner_bgp_needs(plan: Plan) -> list[Need]:
     ]
 
 
-def blocked_flows(found: Sequence[Guard], needs: Sequence[Need]) -> list[Finding]:
-    """A finding for each need that the groups of its region do not let in, with the part that they keep out."""
+def blocked_flows(attachments: Sequence[Guard], required: Sequence[Need]) -> list[Finding]:
+    """Return a finding for each required ingress that is partly or fully denied."""
     findings = []
-    for guard in found:
-        for need in needs:
-            if need.region != guard.region:
+    for attached in attachments:
+        for ingress in required:
+            if ingress.region != attached.region:
                 continue
-            if kept_out := [part for part in guard.decide(need.flows) if not part.allowed]:
+            if denied := [decision for decision in attached.decide(ingress.flows) if not decision.allowed]:
                 findings.append(
                     Finding(
-                        guard.name,
-                        f"{need.what} let in: {need.flows}",
-                        f"{union(part.flows for part in kept_out)} kept out by {_deciders(kept_out)}",
-                        _why_blocked(guard, need, kept_out),
+                        attached.name,
+                        f"{ingress.what} allowed: {ingress.flows}",
+                        f"{union(decision.flows for decision in denied)} denied by {_deciders(denied)}",
+                        _why_blocked(attached, ingress, denied),
                         layer=Layer.UNDERLAY,
                     )
                 )
     return findings
 
 
-def _deciders(parts: Iterable[Part]) -> str:
-    names = {f"rule {part.rule.name}" if part.rule else "default, as no rule lets it in" for part in parts}
+def _deciders(decisions: Iterable[Part]) -> str:
+    names = {f"rule {decision.rule.name}" if decision.rule else "default (no matching rule)" for decision in decisions}
     return listed(sorted(names))
 
 
-def _why_blocked(guard: Guard, need: Need, kept_out: Sequence[Part]) -> str | None:
-    """What people get wrong: a port for the protocol, another tunnel's port, a range too narrow, a deny above."""
-    allowing = [rule for rule in guard.rules if rule.allow]
-    kinds = {(box.protocols[0], box.details) for box in need.flows.boxes}
+def _why_blocked(attached: Guard, ingress: Need, denied: Sequence[Part]) -> str | None:
+    """Recognize common mistakes: port 4 for protocol 4, a narrow source, another tunnel's port, a deny rule."""
+    allowing = [rule for rule in attached.rules if rule.allow]
+    kinds = {(box.protocols[0], box.details) for box in ingress.flows.boxes}
     for rule in allowing:
         if (IPIP, EVERY_DETAIL) in kinds and rule.ports == (4, 4):
             return f"rule {rule.name} opens port 4 of TCP or UDP; IP-in-IP is IP protocol 4 and has no ports"
     for rule in allowing:
-        elsewhere = flows([ANYWHERE], rule.protocol, rule.ports or EVERY_DETAIL)
-        if rule.icmp is None and ANYWHERE not in rule.sources and not (need.flows - elsewhere):
-            return f"rule {rule.name} lets it in from {listed(rule.sources)} only"
+        from_any_source = flows([ANYWHERE], rule.protocol, rule.ports or EVERY_DETAIL)
+        if rule.icmp is None and ANYWHERE not in rule.sources and not (ingress.flows - from_any_source):
+            return f"rule {rule.name} allows it only from {listed(rule.sources)}"
     if any(protocol == UDP for protocol, _ in kinds):
         for rule in allowing:
             if rule.protocol == UDP and rule.ports and rule.ports[0] == rule.ports[1] and rule.ports[0] in TUNNEL_PORTS:
                 return f"rule {rule.name} opens UDP {rule.ports[0]}, which is another tunnel's port"
-    denying = next((part.rule for part in kept_out if part.rule and not part.rule.builtin), None)
-    return f"rule {denying.name} keeps it out before any other rule is looked at" if denying else None
-
-
-# --- what is forbidden ----------------------------------------------------------------------------------------------
+    denying = next((decision.rule for decision in denied if decision.rule and not decision.rule.builtin), None)
+    return f"deny rule {denying.name} takes precedence" if denying else None
 
 
 def inside(plan: Plan) -> list[IPv4Network]:
-    """The ranges of the regions themselves."""
+    """Return the VPC (or node), pod and service CIDRs of all regions."""
     return [cidr for region in plan.regions for cidr in (region.network or region.node_cidr, *_overlay(region))]
 
 
@@ -306,55 +295,57 @@ def _overlay(region: RegionPlan) -> tuple[IPv4Network, IPv4Network]:
 
 
 def internet(plan: Plan) -> Flows:
-    """Everything that comes from the internet, but from operators."""
+    """Return all flows from the internet, except those from administrators."""
     known = [*NOT_THE_INTERNET, CLOUDS_OWN, *inside(plan), *plan.underlay.operators]
     return flows([ANYWHERE]) - flows(known)
 
 
-def forbidden_flows(doors: Doors) -> list[tuple[str, Flows]]:
-    """What must never be let in from the internet, with what it is for."""
+def forbidden_flows(port_plan: Doors) -> list[tuple[str, Flows]]:
+    """Return (purpose, flows) for the traffic that must be denied from the internet."""
     ports = [
-        *((door, port) for door in CLOSED_TO_THE_INTERNET for port in PORTS[door]),
-        *((Door.MESH_STORE, port) for port in doors.stores),
-        *((Door.DATABASE, port) for port in doors.database),
+        *((role, port) for role in CLOSED_TO_THE_INTERNET for port in PORTS[role]),
+        *((Door.MESH_STORE, port) for port in port_plan.stores),
+        *((Door.DATABASE, port) for port in port_plan.database),
     ]
     return [
         ("the tunnel", flows([ANYWHERE], IPIP)),
         *(("the tunnel", flows([ANYWHERE], UDP, (port, port))) for port in TUNNEL_PORTS),
-        *((_DOOR_NAMES[door], flows([ANYWHERE], TCP, (port, port))) for door, port in ports),
+        *((_DOOR_NAMES[role], flows([ANYWHERE], TCP, (port, port))) for role, port in ports),
     ]
 
 
 def admits_strangers(plan: Plan, rule: SecurityRule) -> bool:
-    """Its source may be somebody whom the plan does not know.
+    """Return whether the rule's sources outside the plan can be treated as unauthorized.
 
-    Where the plan names no operators, a narrow source may well be one; only a wide one is certainly too much.
+    If the plan lists no administrators, a narrow source may belong to one, so only a wide source qualifies.
     """
     return bool(plan.underlay.operators) or any(source.prefixlen < WIDE for source in rule.sources)
 
 
-def exposed_flows(plan: Plan, found: Sequence[Guard], doors: Doors) -> list[Finding]:
-    """A finding for each rule that lets in from the internet what must stay closed to it.
-
-    An instance without a public address is not exposed, whatever its rules say.
-    """
+def exposed_flows(plan: Plan, attachments: Sequence[Guard], port_plan: Doors) -> list[Finding]:
+    """Return a finding for each rule that exposes internal ports of instances with a public address."""
     findings = []
     outside = internet(plan)
-    for guard in found:
-        if all(instance.public_address is None for instance in guard.instances):
+    for attached in attachments:
+        if all(instance.public_address is None for instance in attached.instances):
             continue
-        opened: dict[SecurityRule, list[str]] = {}
-        for what, kind in forbidden_flows(doors):
-            for part in guard.decide(kind):
-                if part.allowed and part.rule and admits_strangers(plan, part.rule) and part.flows & outside:
-                    opened.setdefault(part.rule, []).append(f"{listed(part.flows.kinds)} ({what})")
+        exposed: dict[SecurityRule, list[str]] = {}
+        for purpose, kind in forbidden_flows(port_plan):
+            for decision in attached.decide(kind):
+                if (
+                    decision.allowed
+                    and decision.rule
+                    and admits_strangers(plan, decision.rule)
+                    and decision.flows & outside
+                ):
+                    exposed.setdefault(decision.rule, []).append(f"{listed(decision.flows.kinds)} ({purpose})")
         findings += [
             Finding(
-                guard.name,
-                "closed to the internet: tunnels, BGP, etcd, kubelet, health, the mesh's store and the database",
-                f"rule {rule.name} lets in {listed(kinds, limit=12)} from {listed(rule.sources)}",
-                "its source is everybody" if ANYWHERE in rule.sources else None,
+                attached.name,
+                "tunnel, BGP, etcd, kubelet, CNI and database ports closed to the internet",
+                f"rule {rule.name} allows {listed(kinds, limit=12)} from {listed(rule.sources)}",
+                "the rule allows any source" if ANYWHERE in rule.sources else None,
             )
-            for rule, kinds in opened.items()
+            for rule, kinds in exposed.items()
         ]
     return findings

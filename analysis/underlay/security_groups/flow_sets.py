@@ -1,7 +1,7 @@
-"""Sets of flows, and arithmetic on them that leaves nothing out: unions, what is common, what is left over.
+"""Exact set operations on network flows, for evaluating firewall rules.
 
-A flow is where a packet comes from, its IP protocol, and what it is for: the destination port of TCP and UDP, type and
-code of ICMP. Sets of them are boxes in those three dimensions, so that "every address and port" costs no more than one.
+A flow is a source address, an IP protocol and a destination port or ICMP type and code. A set is stored as disjoint
+boxes in these three dimensions, so its cost does not depend on the number of addresses or ports.
 """
 
 from __future__ import annotations
@@ -21,9 +21,8 @@ WITH_PORTS = (TCP, UDP)
 ANYWHERE = IPv4Network("0.0.0.0/0")
 
 Interval: TypeAlias = tuple[int, int]
-"""First and last of a run of numbers, both included."""
+"""Inclusive lower and upper bound."""
 
-EVERY_SOURCE: Interval = (0, 2**32 - 1)
 EVERY_PROTOCOL: Interval = (0, 255)
 EVERY_DETAIL: Interval = (0, 65535)
 _CODES = 256
@@ -31,10 +30,10 @@ _CODES = 256
 
 @dataclass(frozen=True)
 class Box:
-    """Flows with a source, a protocol and a detail out of three runs of numbers.
+    """The Cartesian product of a source, a protocol and a detail interval.
 
-    The detail is the destination port of TCP and UDP, and 256 times the type plus the code of ICMP. Other protocols
-    have none: theirs is the whole run.
+    The detail is the destination port for TCP and UDP, and `256 * type + code` for ICMP. Other protocols use the full
+    interval.
     """
 
     sources: Interval
@@ -43,68 +42,70 @@ class Box:
 
     @property
     def sides(self) -> tuple[Interval, Interval, Interval]:
-        """The three runs."""
+        """The intervals in field order."""
         return self.sources, self.protocols, self.details
 
     def common(self, other: Box) -> Box | None:
-        """What is in both."""
-        sides = [(max(a[0], b[0]), min(a[1], b[1])) for a, b in zip(self.sides, other.sides, strict=True)]
-        return None if any(first > last for first, last in sides) else Box(*sides)
+        """Return the intersection, or None if it is empty."""
+        intervals = [(max(a[0], b[0]), min(a[1], b[1])) for a, b in zip(self.sides, other.sides, strict=True)]
+        return None if any(first > last for first, last in intervals) else Box(*intervals)
 
     def without(self, other: Box) -> Iterator[Box]:
-        """What is only in this one: up to six boxes that share nothing."""
-        hole = self.common(other)
-        if hole is None:
+        """Yield the difference as up to six disjoint boxes."""
+        overlap = self.common(other)
+        if overlap is None:
             yield self
             return
-        sides = list(self.sides)
-        for axis, (first, last) in enumerate(hole.sides):
-            low, high = sides[axis]
+        intervals = list(self.sides)
+        for axis, (first, last) in enumerate(overlap.sides):
+            low, high = intervals[axis]
             if low < first:
-                yield Box(*(*sides[:axis], (low, first - 1), *sides[axis + 1 :]))
+                yield Box(*(*intervals[:axis], (low, first - 1), *intervals[axis + 1 :]))
             if last < high:
-                yield Box(*(*sides[:axis], (last + 1, high), *sides[axis + 1 :]))
-            sides[axis] = (first, last)
+                yield Box(*(*intervals[:axis], (last + 1, high), *intervals[axis + 1 :]))
+            intervals[axis] = (first, last)
 
 
 @dataclass(frozen=True)
 class Flows:
-    """A set of flows: boxes that share nothing. Combined by ``|``, ``&`` and ``-``; an empty one is false."""
+    """A set of flows, stored as disjoint boxes."""
 
     boxes: tuple[Box, ...] = ()
 
     def __bool__(self) -> bool:
-        """Whether there is any flow in it."""
+        """Return whether the set is non-empty."""
         return bool(self.boxes)
 
     def __sub__(self, other: Flows) -> Flows:
-        """The flows that are not in the other set."""
-        left = self.boxes
-        for hole in other.boxes:
-            left = tuple(rest for box in left for rest in box.without(hole))
-        return Flows(left)
+        """Return the difference."""
+        remaining = self.boxes
+        for other_box in other.boxes:
+            remaining = tuple(rest for box in remaining for rest in box.without(other_box))
+        return Flows(remaining)
 
     def __or__(self, other: Flows) -> Flows:
-        """The flows of both."""
+        """Return the union."""
         return Flows((*self.boxes, *(other - self).boxes))
 
     def __and__(self, other: Flows) -> Flows:
-        """The flows that are in both."""
-        return Flows(tuple(both for box in self.boxes for hole in other.boxes if (both := box.common(hole))))
+        """Return the intersection."""
+        return Flows(
+            tuple(overlap for box in self.boxes for other_box in other.boxes if (overlap := box.common(other_box)))
+        )
 
     def __str__(self) -> str:
-        """In words: "TCP 179 from 10.1.1.0/24"; the same from elsewhere is named once."""
+        """Format as "TCP 179 from 10.1.1.0/24", grouping flows that have the same sources."""
         sources: dict[tuple[Interval, Interval], list[Interval]] = {}
         for box in self.boxes:
             sources.setdefault((box.protocols, box.details), []).append(box.sources)
         origins: dict[str, list[str]] = {}
-        for (protocols, details), runs in sources.items():
-            origins.setdefault(listed(networks_of(runs)), []).append(_kind(protocols, details))
+        for (protocols, details), intervals in sources.items():
+            origins.setdefault(listed(networks_of(intervals)), []).append(_kind(protocols, details))
         return "; ".join(f"{listed(kinds, limit=4)} from {source}" for source, kinds in origins.items()) or "nothing"
 
     @property
     def kinds(self) -> list[str]:
-        """What the flows are, wherever they come from: "TCP 179"."""
+        """The distinct protocols and ports, such as "TCP 179"."""
         return [_kind(*kind) for kind in dict.fromkeys((box.protocols, box.details) for box in self.boxes)]
 
 
@@ -112,25 +113,25 @@ NOTHING = Flows()
 
 
 def flows(sources: Iterable[IPv4Network], protocol: int | None = None, details: Interval = EVERY_DETAIL) -> Flows:
-    """Flows from those networks, of that protocol (None: of all), with those details."""
+    """Build the set of flows from these CIDRs. A `protocol` of None matches any protocol."""
     protocols = EVERY_PROTOCOL if protocol is None else (protocol, protocol)
     return union(Flows((Box(_run(source), protocols, details),)) for source in sources)
 
 
-def icmp_detail(kind: int, code: int | None) -> Interval:
-    """The details of ICMP packets of that type and code (None: any)."""
-    return (kind * _CODES, kind * _CODES + _CODES - 1) if code is None else (kind * _CODES + code,) * 2
+def icmp_detail(icmp_type: int, code: int | None) -> Interval:
+    """Encode an ICMP type and code as a detail interval. A `code` of None matches any code."""
+    return (icmp_type * _CODES, icmp_type * _CODES + _CODES - 1) if code is None else (icmp_type * _CODES + code,) * 2
 
 
 def union(sets: Iterable[Flows]) -> Flows:
-    """The flows of all of them."""
+    """Return the union of all sets."""
     return reduce(or_, sets, NOTHING)
 
 
-def networks_of(runs: Iterable[Interval]) -> list[IPv4Network]:
-    """The fewest networks that hold the addresses of those runs, and no others."""
+def networks_of(intervals: Iterable[Interval]) -> list[IPv4Network]:
+    """Return the fewest CIDRs that cover exactly these address intervals."""
     merged: list[list[int]] = []
-    for first, last in sorted(runs):
+    for first, last in sorted(intervals):
         if merged and first <= merged[-1][1] + 1:
             merged[-1][1] = max(last, merged[-1][1])
         else:
@@ -145,20 +146,21 @@ def _run(network: IPv4Network) -> Interval:
 
 
 def _kind(protocols: Interval, details: Interval) -> str:
-    """What the flows are, but for where they come from."""
     first, last = protocols
     if first != last:
-        what = "everything" if protocols == EVERY_PROTOCOL else f"IP protocols {first} to {last}"
-        return what if details == EVERY_DETAIL else f"{what} (ports {_span(*details)})"
+        label = "all traffic" if protocols == EVERY_PROTOCOL else f"IP protocols {first} to {last}"
+        return label if details == EVERY_DETAIL else f"{label} (ports {_span(*details)})"
     name = PROTOCOL_NAMES.get(first, f"IP protocol {first}")
     if details == EVERY_DETAIL:
         return name
     if first != ICMP:
         return f"{name} {_span(*details)}"
-    (kind, code), (last_kind, last_code) = divmod(details[0], _CODES), divmod(details[1], _CODES)
-    if kind != last_kind:
-        return f"{name} types {kind} to {last_kind}"
-    return f"{name} type {kind}" + ("" if (code, last_code) == (0, _CODES - 1) else f" code {_span(code, last_code)}")
+    (first_type, code), (last_type, last_code) = divmod(details[0], _CODES), divmod(details[1], _CODES)
+    if first_type != last_type:
+        return f"{name} types {first_type} to {last_type}"
+    return f"{name} type {first_type}" + (
+        "" if (code, last_code) == (0, _CODES - 1) else f" code {_span(code, last_code)}"
+    )
 
 
 def _span(first: int, last: int) -> str:

@@ -1,9 +1,12 @@
-"""The wire: what packets between clusters look like on the underlay, and which encapsulated packets nodes take in.
+"""Capture cross-cluster traffic on the underlay, and send crafted tunnel packets to nodes.
 
-Everything is asked of all places at once, in five steps. Captures begin on every node, and on the routers where there
-are any; then pods send marked probes to the pods of the other regions, and nodes send each other packets that were put
-into the tunnel's header by hand; then a host that is no part of the mesh sends the very same; then the nodes do once
-more and the captures end; and at last the pods tell which of all these packets have come to them.
+Each step runs on all hosts concurrently:
+
+1. Nodes and lab routers start capturing.
+2. Pods send marked probes to other regions, and nodes send each other crafted tunnel packets.
+3. An external host sends equivalent crafted packets.
+4. Nodes repeat their crafted packets as a control, and the captures stop.
+5. Pods report the crafted packets that they received.
 """
 
 from __future__ import annotations
@@ -46,29 +49,29 @@ from probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 from probes.runtime.vantage_point import outposts, run_agent_at
 
 MOST_PAIRS = 400
-"""Marked probes. In larger meshes every node still sends and gets some."""
+"""Target number of marked probes. In a larger mesh, the sample still includes every node."""
 
 MOST_PACKETS = 4096
-"""That a capture takes, besides those made by hand."""
+"""Packet limit per capture, excluding crafted packets."""
 
 MOST_BARE = 16
-"""Kinds of packets with pod addresses outside that are told of a place, besides the marked ones."""
+"""Limit per host on reported unmarked flows with an outer pod address."""
 
 CAPTURE_LIFE_S = 30.0
 TIMEOUT_S = 3.0
 TRIES = 3
 COPIES, APART_S = 3, 0.03
 PATIENCE_S = 2.0
-"""The last packets made by hand may take so long to come."""
+"""Time that a pod waits for the last crafted packets."""
 
 WITHIN = timedelta(seconds=15)
 TUNNEL_KINDS = {Encapsulation.VXLAN: "vxlan", Encapsulation.GENEVE: "geneve", Encapsulation.IPIP: "ipip"}
 PORTS = {Encapsulation.VXLAN: 4789, Encapsulation.GENEVE: 6081, Encapsulation.IPIP: None}
-"""Where a tunnel listens whose device does not tell."""
+"""Used if the tunnel device reports no port."""
 
-UNSENT = "needs probes.capture: crafting IP-in-IP packets takes a raw socket"
+UNSENT = "needs probes.capture: crafting IP-in-IP packets requires a raw socket"
 MARKED = b"mark "
-BEFORE, AFTER, STRANGE = "before", "after", "strange"
+BEFORE, AFTER, STRANGE = "before", "after", "external"
 
 Place: TypeAlias = ProbePod | Outpost
 Answers: TypeAlias = dict[Place, tuple[dict[str, Any], ...] | ProbeError]
@@ -76,7 +79,7 @@ Answers: TypeAlias = dict[Place, tuple[dict[str, Any], ...] | ProbeError]
 
 @dataclass(frozen=True)
 class Pair:
-    """A marked probe from a pod to a pod of another region. `mark` is what its datagrams begin with."""
+    """A UDP probe between pods of different regions. `number` is its index in the source's batch."""
 
     source: ProbePod
     target: ProbePod
@@ -85,13 +88,13 @@ class Pair:
 
     @property
     def mark(self) -> bytes:
-        """What its datagrams, and the answers to them, have in them and no others."""
+        """The unique payload prefix of this probe and its reply."""
         return self.batch_mark + self.number.to_bytes(4, "big")
 
 
 @dataclass(frozen=True)
 class Throw:
-    """A packet made by hand: from a node or a stranger, to an address of a node, for the pod there."""
+    """A crafted packet to send to `address` of the node `host`, with an inner datagram for `pod`."""
 
     sender: Place
     host: ProbePod
@@ -102,7 +105,7 @@ class Throw:
 
 
 def observe_wire(mesh: Mesh, probe_set: ProbeSet) -> OnTheWire:
-    """Capture marked probes wherever that is allowed, and send packets made by hand from nodes and from outside."""
+    """Capture marked probes and send crafted packets, as far as capabilities allow. Probe errors become gaps."""
     if mesh.fleet.plan.encapsulation is Encapsulation.NONE:
         return OnTheWire()
     return _Survey(mesh, probe_set).observe()
@@ -110,7 +113,7 @@ def observe_wire(mesh: Mesh, probe_set: ProbeSet) -> OnTheWire:
 
 @dataclass
 class _Survey:
-    """One look at the wire, step by step."""
+    """The state of one observation."""
 
     mesh: Mesh
     probe_set: ProbeSet
@@ -122,94 +125,96 @@ class _Survey:
         fleet = self.mesh.fleet
         self.encapsulation = fleet.plan.encapsulation
         self.may_capture = Capability.PACKET_CAPTURE in fleet.capabilities
-        # Whatever is not behind a UDP header is sent through a raw socket, which the same leave covers.
+        # IP-in-IP needs a raw socket, and so the same NET_RAW capability as capturing.
         self.may_craft = self.may_capture or self.encapsulation is not Encapsulation.IPIP
         self.pods = {(pod.region, pod.node): pod for pod in first_on_each_node(self.probe_set)}
         self.hosts = [pod for pod in self.probe_set.on_hosts() if (pod.region, pod.node) in self.pods]
         self.routers = list(outposts(fleet, Stand.ROUTER)) if self.may_capture else []
-        self.strangers = list(outposts(fleet, Stand.INTERNET))[:1] if self.may_craft else []
+        self.external_hosts = list(outposts(fleet, Stand.INTERNET))[:1] if self.may_craft else []
 
     def observe(self) -> OnTheWire:
-        """Take all steps."""
+        """Run the five steps."""
         self.gaps += self.probe_set.gaps
-        places: list[Place] = [*self.hosts, *self.routers]
-        begun = self._run({place: [{"op": "kernel"}, *self._capture(place)] for place in places})
-        ends = self._tunnel_ends(begun)
+        locations: list[Place] = [*self.hosts, *self.routers]
+        started = self._run({location: [{"op": "kernel"}, *self._capture(location)] for location in locations})
+        devices = self._tunnel_ends(started)
         pairs = choose_pairs([self.pods[host.region, host.node] for host in self.hosts]) if self.may_capture else []
-        throws = self._throws(ends)
-        strange = self._strange_throws(ends)
-        asked = self._run({**self._probes(pairs), **self._sends(throws, BEFORE)})
-        refused = self._refusals(asked, throws)
-        refused |= self._refusals(self._run(self._sends(strange, STRANGE)), strange)
+        injections = self._throws(devices)
+        external = self._strange_throws(devices)
+        first_round = self._run({**self._probes(pairs), **self._sends(injections, BEFORE)})
+        send_errors = self._refusals(first_round, injections)
+        send_errors |= self._refusals(self._run(self._sends(external, STRANGE)), external)
         stop = {
-            place: [{"op": "stop", "name": self._name}]
-            for place, answer in begun.items()
-            if self.may_capture and not isinstance(answer, ProbeError) and "error" not in answer[1]
+            location: [{"op": "stop", "name": self._name}]
+            for location, response in started.items()
+            if self.may_capture and not isinstance(response, ProbeError) and "error" not in response[1]
         }
-        again = self._sends(throws, AFTER)
-        ended = self._run({place: again.get(place, []) + stop.get(place, []) for place in {**again, **stop}})
-        self._refusals(ended, throws)
-        arrived = self._arrivals(throws)
-        captured = self._captured(begun, ended)
+        controls = self._sends(injections, AFTER)
+        stopped = self._run(
+            {location: controls.get(location, []) + stop.get(location, []) for location in {**controls, **stop}}
+        )
+        self._refusals(stopped, injections)
+        arrived = self._arrivals(injections)
+        captured = self._captured(started, stopped)
         return OnTheWire(
-            tunnels=tuple(end for of_node in ends.values() for end in of_node),
-            captures=tuple(self._captures(pairs, asked, captured)),
-            hand_made=(
-                *(self._told(throw, refused, arrived, captured) for throw in throws),
-                *(self._told(throw, refused, arrived, captured) for throw in strange if not refused.get(throw.number)),
+            tunnels=tuple(device for node_devices in devices.values() for device in node_devices),
+            captures=tuple(self._captures(pairs, first_round, captured)),
+            crafted=(
+                *(self._told(injection, send_errors, arrived, captured) for injection in injections),
+                *(
+                    self._told(injection, send_errors, arrived, captured)
+                    for injection in external
+                    if not send_errors.get(injection.number)
+                ),
             ),
-            strangers=tuple(post.name for post in self.strangers),
-            unsent="" if self.may_craft else UNSENT,
+            external_hosts=tuple(vantage.name for vantage in self.external_hosts),
+            skip_reason="" if self.may_craft else UNSENT,
             gaps=tuple(self.gaps),
         )
 
-    # --- running ----------------------------------------------------------------------------------------------------
+    def _run(self, operations: Mapping[Place, list[Operation]]) -> Answers:
+        """Run each host's agent operations concurrently."""
+        vantages = [location for location in operations if isinstance(location, Outpost)]
+        pods = [location for location in operations if isinstance(location, ProbePod)]
 
-    def _run(self, plans: Mapping[Place, list[Operation]]) -> Answers:
-        """Run each plan at its place, all at once."""
-        posts = [place for place in plans if isinstance(place, Outpost)]
-        pods = [place for place in plans if isinstance(place, ProbePod)]
-
-        def at_post(post: Outpost) -> tuple[dict[str, Any], ...] | ProbeError:
+        def at_vantage(vantage: Outpost) -> tuple[dict[str, Any], ...] | ProbeError:
             try:
-                return run_agent_at(post, plans[post], within=WITHIN).operations
+                return run_agent_at(vantage, operations[vantage], within=WITHIN).operations
             except ProbeError as error:
                 return error
 
         def in_pod(cluster: Cluster, pod: ProbePod) -> tuple[dict[str, Any], ...] | ProbeError:
-            return run_probe(cluster, pod, plans[pod], within=WITHIN).operations
+            return run_probe(cluster, pod, operations[pod], within=WITHIN).operations
 
-        answers: Answers = {}
-        with ThreadPoolExecutor(max_workers=max(1, len(posts)), thread_name_prefix="wire") as pool:
-            elsewhere = [(post, pool.submit(at_post, post)) for post in posts]
-            for pod, answer in self.mesh.each(pods, lambda pod: pod.region, in_pod):
-                answers[pod] = answer
-            for post, future in elsewhere:
-                answers[post] = future.result()
-        return answers
+        responses: Answers = {}
+        with ThreadPoolExecutor(max_workers=max(1, len(vantages)), thread_name_prefix="encapsulation") as pool:
+            futures = [(vantage, pool.submit(at_vantage, vantage)) for vantage in vantages]
+            for pod, response in self.mesh.each(pods, lambda pod: pod.region, in_pod):
+                responses[pod] = response
+            for vantage, future in futures:
+                responses[vantage] = future.result()
+        return responses
 
-    def _missed(self, place: Place, what: str, error: object, *parts: str) -> None:
-        where = place.name if isinstance(place, Outpost) else f"node {place.node}"
-        self.gaps.append(Gap(place.region, f"{where}: {what}", str(error), parts))
-
-    # --- captures ---------------------------------------------------------------------------------------------------
+    def _missed(self, location: Place, subject: str, error: object, *parts: str) -> None:
+        name = location.name if isinstance(location, Outpost) else f"node {location.node}"
+        self.gaps.append(Gap(location.region, f"{name}: {subject}", str(error), parts))
 
     @property
     def _name(self) -> str:
         return f"capture-{self.token}"
 
-    def _capture(self, place: Place) -> list[Operation]:
-        """Towards one node of each other region: that is the way that what pods send there must take."""
+    def _capture(self, location: Place) -> list[Operation]:
+        """Return the operation that captures on the interfaces that route to remote nodes, if permitted."""
         if not self.may_capture:
             return []
-        toward = {host.region: str(host.address) for host in reversed(self.hosts) if host.region != place.region}
-        at_router = isinstance(place, Outpost)
+        toward = {host.region: str(host.address) for host in reversed(self.hosts) if host.region != location.region}
+        at_router = isinstance(location, Outpost)
         program = capture_filter(
             (region.pod_cidr for region in self.mesh.fleet.plan.regions),
             (pod.udp_port for pod in self.pods.values()),
-            hand_made=not at_router,  # those of all nodes go by there, and nobody asks a router for them
+            crafted=not at_router,  # a router would capture those of all nodes, and none is needed there
         )
-        to_and_fro = 2 * len((BEFORE, AFTER))
+        packets_per_peer = 2 * len((BEFORE, AFTER))
         return [
             {
                 "op": "capture",
@@ -217,163 +222,159 @@ class _Survey:
                 "lifetime": CAPTURE_LIFE_S,
                 "toward": list(toward.values()),
                 "filter": program,
-                "max_packets": MOST_PACKETS + (0 if at_router else to_and_fro * COPIES * len(self.hosts)),
+                "max_packets": MOST_PACKETS + (0 if at_router else packets_per_peer * COPIES * len(self.hosts)),
             }
         ]
 
     def _probes(self, pairs: Sequence[Pair]) -> dict[Place, list[Operation]]:
-        """The marked probes, by the pod that sends them."""
-        plans: dict[Place, list[Operation]] = {}
+        operations: dict[Place, list[Operation]] = {}
         for pair in pairs:
-            (batch,) = plans.setdefault(pair.source, [{"op": "probe", "batches": [_batch(pair.batch_mark)]}])[0][
+            (batch,) = operations.setdefault(pair.source, [{"op": "probe", "batches": [_batch(pair.batch_mark)]}])[0][
                 "batches"
             ]
             batch["targets"].append([str(pair.target.address), pair.target.udp_port, pair.target.identity])
-        return plans
+        return operations
 
-    def _captured(self, begun: Answers, ended: Answers) -> dict[Place, _Taken]:
-        """What every capture took."""
-        taken: dict[Place, _Taken] = {}
+    def _captured(self, started: Answers, stopped: Answers) -> dict[Place, _Taken]:
+        raw: dict[Place, _Taken] = {}
         if not self.may_capture:
-            return taken
-        for place, start in begun.items():
-            end = ended.get(place, start)
+            return raw
+        for location, start in started.items():
+            end = stopped.get(location, start)
             if isinstance(start, ProbeError) or isinstance(end, ProbeError):
-                self._missed(place, "capture", start if isinstance(start, ProbeError) else end, "captures")
+                self._missed(location, "capture", start if isinstance(start, ProbeError) else end, "captures")
                 continue
             error = start[1].get("error") or end[-1].get("error")
             if error:
-                self._missed(place, "capture", error, "captures")
+                self._missed(location, "capture", error, "captures")
                 continue
             if end[-1]["lost"]:
-                self._missed(place, "capture", f"{end[-1]['lost']} packets were lost for want of room", "captures")
+                self._missed(location, "capture", f"{end[-1]['lost']} packets dropped: capture buffer full", "captures")
             regions = {str(host.address): host.region for host in self.hosts}
-            taken[place] = _Taken(
+            raw[location] = _Taken(
                 {regions[address]: interface for address, interface in end[-1]["toward"].items()},
                 *sort_out(self.token, ((seconds, b64decode(data)) for seconds, _, _, data in end[-1]["packets"])),
             )
-        return taken
+        return raw
 
-    def _captures(self, pairs: Sequence[Pair], asked: Answers, captured: Mapping[Place, _Taken]) -> Iterable[Capture]:
-        """For every marked probe what was seen of it: at both nodes, and at the routers of both regions."""
+    def _captures(
+        self, pairs: Sequence[Pair], first_round: Answers, captured: Mapping[Place, _Taken]
+    ) -> Iterable[Capture]:
+        """Yield each probe's captures from both nodes and the routers of both regions."""
         hosts = {(host.region, host.node): host for host in self.hosts}
         routers = {router.region: router for router in self.routers}
         marks = {pair.mark for pair in pairs}
-        first: set[Place] = set()
-        for pair, outcome in self._outcomes(pairs, asked):
+        reported: set[Place] = set()
+        for pair, outcome in self._outcomes(pairs, first_round):
             source, target = pair.source, pair.target
-            places: dict[Place | None, str] = {
+            locations: dict[Place | None, str] = {
                 hosts[source.region, source.node]: target.region,
                 routers.get(source.region): target.region,
                 routers.get(target.region): source.region,
                 hosts[target.region, target.node]: source.region,
             }
-            for place, other in places.items():
-                if place is None or place not in captured:
+            for location, other in locations.items():
+                if location is None or location not in captured:
                     continue
-                taken = captured[place]
-                own = [(seconds, data) for seconds, data in taken.packets if pair.mark in data]
-                bare = [] if place in first else self._bare(taken, marks)
-                first.add(place)
+                raw = captured[location]
+                marked = [(seconds, data) for seconds, data in raw.packets if pair.mark in data]
+                leaked = [] if location in reported else self._bare(raw, marks)
+                reported.add(location)
                 yield Capture(
-                    region=place.region,
-                    place=place.name if isinstance(place, Outpost) else place.node,
-                    interface=taken.toward.get(other, ""),
+                    region=location.region,
+                    place=location.name if isinstance(location, Outpost) else location.node,
+                    interface=raw.toward.get(other, ""),
                     source=source.endpoint,
                     target=target.endpoint,
                     answered=outcome is ProbeOutcome.OPEN,
-                    control_seen=bool(own),
+                    control_seen=bool(marked),
                     packets=(
-                        *(_dissected(data) for _, data in own),
-                        *(replace(_dissected(data), marked=False) for _, data in bare),
+                        *(_dissected(data) for _, data in marked),
+                        *(replace(_dissected(data), marked=False) for _, data in leaked),
                     ),
-                    pcap=pcap([*own, *bare]) if own or bare else "",
+                    pcap=pcap([*marked, *leaked]) if marked or leaked else "",
                 )
 
-    def _outcomes(self, pairs: Sequence[Pair], asked: Answers) -> Iterable[tuple[Pair, ProbeOutcome]]:
-        missed: set[ProbePod] = set()
+    def _outcomes(self, pairs: Sequence[Pair], first_round: Answers) -> Iterable[tuple[Pair, ProbeOutcome]]:
+        failed: set[ProbePod] = set()
         for pair in pairs:
-            answer = asked[pair.source]
-            if isinstance(answer, ProbeError) or "error" in answer[0]:
-                if pair.source not in missed:
-                    error = answer if isinstance(answer, ProbeError) else answer[0]["error"]
+            response = first_round[pair.source]
+            if isinstance(response, ProbeError) or "error" in response[0]:
+                if pair.source not in failed:
+                    error = response if isinstance(response, ProbeError) else response[0]["error"]
                     self._missed(pair.source, "marked probes", error, "captures")
-                    missed.add(pair.source)
+                    failed.add(pair.source)
                 continue
-            yield pair, ProbeOutcome(column(answer[0]["batches"][0], "outcome")[pair.number])
+            yield pair, ProbeOutcome(column(response[0]["batches"][0], "outcome")[pair.number])
 
-    def _bare(self, taken: _Taken, marks: set[bytes]) -> list[tuple[float, bytes]]:
-        """Packets that bear a pod address outside and no mark of ours, one of each kind."""
-        ranges = [region.pod_cidr for region in self.mesh.fleet.plan.regions]
-        kinds: dict[bytes, tuple[float, bytes]] = {}
-        for seconds, data in taken.packets:
+    def _bare(self, raw: _Taken, marks: set[bytes]) -> list[tuple[float, bytes]]:
+        """Return one unmarked packet with an outer pod address per (protocol, source, destination)."""
+        pod_cidrs = [region.pod_cidr for region in self.mesh.fleet.plan.regions]
+        by_flow: dict[bytes, tuple[float, bytes]] = {}
+        for seconds, data in raw.packets:
             outer = IPv4Address(data[12:16]), IPv4Address(data[16:20])
-            if any(address in network for address in outer for network in ranges) and not any(
+            if any(address in cidr for address in outer for cidr in pod_cidrs) and not any(
                 mark in data for mark in marks
             ):
-                kinds.setdefault(data[9:10] + data[12:20], (seconds, data))
-        return list(kinds.values())[:MOST_BARE]
+                by_flow.setdefault(data[9:10] + data[12:20], (seconds, data))
+        return list(by_flow.values())[:MOST_BARE]
 
-    # --- packets made by hand ---------------------------------------------------------------------------------------
-
-    def _tunnel_ends(self, begun: Answers) -> dict[ProbePod, list[TunnelEnd]]:
-        """The devices of every node that take encapsulated packets in, the CNI's own first."""
-        ends: dict[ProbePod, list[TunnelEnd]] = {}
+    def _tunnel_ends(self, started: Answers) -> dict[ProbePod, list[TunnelEnd]]:
+        devices: dict[ProbePod, list[TunnelEnd]] = {}
         for host in self.hosts:
-            answer = begun[host]
-            if isinstance(answer, ProbeError) or "error" in answer[0]:
-                error = answer if isinstance(answer, ProbeError) else answer[0]["error"]
-                self._missed(host, "tunnel devices", error, "tunnels", "hand_made")
+            response = started[host]
+            if isinstance(response, ProbeError) or "error" in response[0]:
+                error = response if isinstance(response, ProbeError) else response[0]["error"]
+                self._missed(host, "tunnel devices", error, "tunnels", "crafted")
                 continue
-            ends[host] = tunnel_ends(host.region, host.node, answer[0]["links"], self.encapsulation)
-            if not ends[host]:
+            devices[host] = tunnel_ends(host.region, host.node, response[0]["links"], self.encapsulation)
+            if not devices[host]:
                 kind = TUNNEL_KINDS[self.encapsulation]
-                self._missed(host, "tunnel device", f"there is no device of kind {kind}", "tunnels", "hand_made")
-        return ends
+                self._missed(host, "tunnel device", f"no {kind} device is up", "tunnels", "crafted")
+        return devices
 
-    def _throws(self, ends: Mapping[ProbePod, list[TunnelEnd]]) -> list[Throw]:
-        """From every node to every other."""
+    def _throws(self, devices: Mapping[ProbePod, list[TunnelEnd]]) -> list[Throw]:
         if not self.may_craft:
             return []
-        ready = [host for host in self.hosts if ends.get(host)]
-        wanted = [(sender, host) for sender in self.hosts for host in ready if host != sender]
+        ready = [host for host in self.hosts if devices.get(host)]
+        targets = [(sender, host) for sender in self.hosts for host in ready if host != sender]
         return [
-            Throw(sender, host, self.pods[host.region, host.node], _address(host), ends[host][0], number)
-            for number, (sender, host) in enumerate(wanted)
+            Throw(sender, host, self.pods[host.region, host.node], _address(host), devices[host][0], number)
+            for number, (sender, host) in enumerate(targets)
         ]
 
-    def _strange_throws(self, ends: Mapping[ProbePod, list[TunnelEnd]]) -> list[Throw]:
-        """From outside to the addresses that a node may have there: its public one; its own, if that is routed."""
-        if not self.strangers:
+    def _strange_throws(self, devices: Mapping[ProbePod, list[TunnelEnd]]) -> list[Throw]:
+        """Target each node's public address, and its private address in case that is routed from outside."""
+        if not self.external_hosts:
             return []
-        (stranger,) = self.strangers
-        public = {(each.region, each.node): each.public_address for each in self._public_nodes()}
-        wanted = [
+        (sender,) = self.external_hosts
+        public = {(instance.region, instance.node): instance.public_address for instance in self._public_nodes()}
+        targets = [
             (host, address)
             for host in self.hosts
-            if ends.get(host)
+            if devices.get(host)
             for address in (public.get((host.region, host.node)), host.address)
             if address is not None
         ]
         return [
-            Throw(stranger, host, self.pods[host.region, host.node], address, ends[host][0], -1 - number)
-            for number, (host, address) in enumerate(wanted)
+            Throw(sender, host, self.pods[host.region, host.node], address, devices[host][0], -1 - number)
+            for number, (host, address) in enumerate(targets)
         ]
 
     def _public_nodes(self) -> list[Instance]:
         nodes: list[Node] = []
-        for region, listed in self.mesh.each_region(lambda cluster: cluster.items("/api/v1/nodes")):
-            if isinstance(listed, ProbeError):
-                self.gaps.append(Gap(region, "public addresses of nodes", str(listed), ("strangers",)))
+        for region, items in self.mesh.each_region(lambda cluster: cluster.items("/api/v1/nodes")):
+            if isinstance(items, ProbeError):
+                self.gaps.append(Gap(region, "public addresses of nodes", str(items), ("external_hosts",)))
             else:
-                nodes += (read_node(region, node) for node in listed)
+                nodes += (read_node(region, node) for node in items)
         return public_nodes(self.mesh.networks(), nodes)
 
-    def _sends(self, throws: Iterable[Throw], when: str) -> dict[Place, list[Operation]]:
-        """What each place sends. What is inside is the same whoever sends it: a datagram from a pod of the mesh."""
-        plans: dict[Place, list[Operation]] = {}
-        for throw in throws:
-            sender = throw.sender
+    def _sends(self, injections: Iterable[Throw], phase: str) -> dict[Place, list[Operation]]:
+        """Return the send operation of each sender."""
+        operations: dict[Place, list[Operation]] = {}
+        for injection in injections:
+            sender = injection.sender
             operation: Operation = {
                 "op": "send",
                 "protocol": IP_IN_IP if self.encapsulation is Encapsulation.IPIP else UDP,
@@ -383,51 +384,54 @@ class _Survey:
                 "interval": APART_S,
             }
             packet = datagram(
-                _address(self._imitated(throw)), _address(throw.pod), throw.pod.udp_port, self._mark(throw, when)
+                _address(self._imitated(injection)),
+                _address(injection.pod),
+                injection.pod.udp_port,
+                self._mark(injection, phase),
             )
-            payload = wrapped(self.encapsulation, packet, vni=throw.end.vni, mac=throw.end.mac)
-            plans.setdefault(sender, [operation])[0]["packets"].append(
-                [str(throw.address), throw.end.port or 0, b64encode(payload).decode("ascii")]
+            payload = wrapped(self.encapsulation, packet, vni=injection.end.vni, mac=injection.end.mac)
+            operations.setdefault(sender, [operation])[0]["packets"].append(
+                [str(injection.address), injection.end.port or 0, b64encode(payload).decode("ascii")]
             )
-        return plans
+        return operations
 
-    def _imitated(self, throw: Throw) -> ProbePod:
-        """The pod that a packet made by hand claims to come from: the sender's own; for a stranger, one far away."""
-        if isinstance(throw.sender, ProbePod):
-            return self.pods[throw.sender.region, throw.sender.node]
-        return next((pod for pod in self.pods.values() if pod.region != throw.host.region), throw.pod)
+    def _imitated(self, injection: Throw) -> ProbePod:
+        """Return the inner source: the sending node's pod or, for an external host, a pod in a remote region."""
+        if isinstance(injection.sender, ProbePod):
+            return self.pods[injection.sender.region, injection.sender.node]
+        return next((pod for pod in self.pods.values() if pod.region != injection.host.region), injection.pod)
 
-    def _mark(self, throw: Throw, when: str) -> bytes:
-        return MARKED + self._key(throw, when).encode("ascii")
+    def _mark(self, injection: Throw, phase: str) -> bytes:
+        return MARKED + self._key(injection, phase).encode("ascii")
 
-    def _key(self, throw: Throw, when: str) -> str:
-        return f"{self.token}.{when}.{throw.number}"
+    def _key(self, injection: Throw, phase: str) -> str:
+        return f"{self.token}.{phase}.{injection.number}"
 
-    def _refusals(self, answers: Answers, throws: Iterable[Throw]) -> dict[int, str]:
-        """Why packets were not even sent, by number."""
+    def _refusals(self, responses: Answers, injections: Iterable[Throw]) -> dict[int, str]:
+        """Return the send errors by injection number, and record failed senders."""
         by_sender: dict[Place, list[Throw]] = {}
-        for throw in throws:
-            by_sender.setdefault(throw.sender, []).append(throw)
-        refused: dict[int, str] = {}
-        for sender, own in by_sender.items():
-            answer = answers[sender]
-            error = answer if isinstance(answer, ProbeError) else answer[0].get("error")
+        for injection in injections:
+            by_sender.setdefault(injection.sender, []).append(injection)
+        send_errors: dict[int, str] = {}
+        for sender, sent in by_sender.items():
+            response = responses[sender]
+            error = response if isinstance(response, ProbeError) else response[0].get("error")
             if error:
-                part = "hand_made" if isinstance(sender, ProbePod) else "strangers"
-                self._missed(sender, "packets made by hand", error, part)
+                part = "crafted" if isinstance(sender, ProbePod) else "external_hosts"
+                self._missed(sender, "crafted packets", error, part)
                 self.failed_senders.add(sender)
-            told = [str(error)] * len(own) if error else answer[0]["errors"]  # type: ignore[index]
-            refused.update((throw.number, text) for throw, text in zip(own, told, strict=True) if text)
-        return refused
+            errors = [str(error)] * len(sent) if error else response[0]["errors"]  # type: ignore[index]
+            send_errors.update((injection.number, text) for injection, text in zip(sent, errors, strict=True) if text)
+        return send_errors
 
-    def _arrivals(self, throws: Sequence[Throw]) -> dict[ProbePod, set[str] | None]:
-        """The marks that have come to each pod; None where that cannot be told."""
+    def _arrivals(self, injections: Sequence[Throw]) -> dict[ProbePod, set[str] | None]:
+        """Return the marks that each pod received, or None if it could not be queried."""
         expected = dict.fromkeys(self.pods.values(), 0)
-        for throw in throws:
-            expected[throw.pod] += 1
+        for injection in injections:
+            expected[injection.pod] += 1
         if not self.may_craft:
             return {}
-        answers = self._run(
+        responses = self._run(
             {
                 pod: [
                     {
@@ -443,53 +447,51 @@ class _Survey:
         )
         arrived: dict[ProbePod, set[str] | None] = {}
         for pod in self.pods.values():
-            answer = answers[pod]
-            error = answer if isinstance(answer, ProbeError) else answer[0].get("error")
+            response = responses[pod]
+            error = response if isinstance(response, ProbeError) else response[0].get("error")
             if error:
-                self._missed(pod, "what came to its pod", error, "hand_made")
-            arrived[pod] = None if error else set(answer[0]["seen"]["marked"])  # type: ignore[index]
+                self._missed(pod, "packets received by the probe pod", error, "crafted")
+            arrived[pod] = None if error else set(response[0]["seen"]["marked"])  # type: ignore[index]
         return arrived
 
     def _told(
         self,
-        throw: Throw,
-        refused: Mapping[int, str],
+        injection: Throw,
+        send_errors: Mapping[int, str],
         arrived: Mapping[ProbePod, set[str] | None],
         captured: Mapping[Place, _Taken],
     ) -> HandMadePacket:
-        """What became of it."""
-        sender, marks = throw.sender, arrived[throw.pod]
+        sender, marks = injection.sender, arrived[injection.pod]
         in_mesh = isinstance(sender, ProbePod)
-        times = (BEFORE, AFTER) if in_mesh else (STRANGE,)
-        told = (
+        phases = (BEFORE, AFTER) if in_mesh else (STRANGE,)
+        received = (
             []
             if marks is None or sender in self.failed_senders
-            else [self._key(throw, when) in marks for when in times]
+            else [self._key(injection, phase) in marks for phase in phases]
         )
         return HandMadePacket(
             sender=Sender.MESH_NODE if in_mesh else Sender.STRANGER,
             from_region=sender.region,
             from_place=sender.node if isinstance(sender, ProbePod) else sender.name,
             from_address=str(sender.address) if sender.address else "",
-            region=throw.host.region,
-            node=throw.host.node,
-            address=throw.address,
-            arrived=told[0] if told and len(set(told)) == 1 else None,
-            reached=self._reached(throw, times, captured),
-            detail=refused.get(throw.number)
-            or ("of two, one before and one after the strangers', only one came" if len(set(told)) > 1 else ""),
+            region=injection.host.region,
+            node=injection.host.node,
+            address=injection.address,
+            arrived=received[0] if received and len(set(received)) == 1 else None,
+            reached=self._reached(injection, phases, captured),
+            detail=send_errors.get(injection.number)
+            or ("only one of the two control packets arrived" if len(set(received)) > 1 else ""),
         )
 
-    def _reached(self, throw: Throw, times: Sequence[str], captured: Mapping[Place, _Taken]) -> bool | None:
-        """Whether the capture at the receiving node has it."""
-        if throw.host not in captured:
+    def _reached(self, injection: Throw, phases: Sequence[str], captured: Mapping[Place, _Taken]) -> bool | None:
+        if injection.host not in captured:
             return None
-        return any(self._mark(throw, when) in captured[throw.host].marks for when in times)
+        return any(self._mark(injection, phase) in captured[injection.host].marks for phase in phases)
 
 
 @dataclass(frozen=True)
 class _Taken:
-    """What a capture took: the interface towards each region, packets with their times, marks of those made by hand."""
+    """One host's capture: the interface per remote region, timestamped packets and the marks of crafted packets."""
 
     toward: Mapping[str, str]
     packets: Sequence[tuple[float, bytes]]
@@ -497,37 +499,37 @@ class _Taken:
 
 
 def choose_pairs(pods: Sequence[ProbePod]) -> list[Pair]:
-    """Every two nodes of different regions once, one as the sender and the other in turn; of a large mesh, a part.
+    """Plan one probe per unordered cross-region pair of pods, alternating the sender. Large meshes are sampled.
 
-    A probe and its answer cross the mesh in both directions, so that each pair need only be probed from one side.
+    One probe per pair suffices, because its reply covers the reverse direction.
     """
     regions: dict[str, list[ProbePod]] = {}
     for pod in pods:
         regions.setdefault(pod.region, []).append(pod)
-    couples = list(combinations(regions.values(), 2))
-    longest = max((max(len(a), len(b)) for a, b in couples), default=1)
-    steps = max(1, MOST_PAIRS // max(1, len(couples) * longest))
+    region_pairs = list(combinations(regions.values(), 2))
+    longest = max((max(len(a), len(b)) for a, b in region_pairs), default=1)
+    steps = max(1, MOST_PAIRS // max(1, len(region_pairs) * longest))
     marks = {pod: secrets.token_bytes(8) for pod in pods}
     sent = dict.fromkeys(pods, 0)
     pairs = []
-    for a, b in couples:
+    for a, b in region_pairs:
         larger, smaller = (a, b) if len(a) >= len(b) else (b, a)
-        for turn, one in enumerate(larger):
+        for index, first in enumerate(larger):
             for step in range(min(steps, len(smaller))):
-                other = smaller[(turn + step) % len(smaller)]
-                source, target = (one, other) if (turn + step) % 2 == 0 else (other, one)
+                second = smaller[(index + step) % len(smaller)]
+                source, target = (first, second) if (index + step) % 2 == 0 else (second, first)
                 pairs.append(Pair(source, target, marks[source], sent[source]))
                 sent[source] += 1
     return pairs
 
 
 def sort_out(token: str, packets: Iterable[tuple[float, bytes]]) -> tuple[list[tuple[float, bytes]], set[bytes]]:
-    """The packets that were not made by hand, and the marks of those that were."""
-    made_by_hand = re.compile(re.escape(MARKED + token.encode("ascii")) + rb"\.\w+\.-?\d+")
+    """Split (time, packet) pairs into the packets that were not crafted and the marks of those that were."""
+    pattern = re.compile(re.escape(MARKED + token.encode("ascii")) + rb"\.\w+\.-?\d+")
     others, marks = [], set()
     for seconds, data in packets:
-        if found := made_by_hand.search(data):
-            marks.add(found[0])
+        if match := pattern.search(data):
+            marks.add(match[0])
         else:
             others.append((seconds, data))
     return others, marks
@@ -536,17 +538,16 @@ def sort_out(token: str, packets: Iterable[tuple[float, bytes]]) -> tuple[list[t
 def tunnel_ends(
     region: str, node: str, links: Iterable[Mapping[str, Any]], encapsulation: Encapsulation
 ) -> list[TunnelEnd]:
-    """The devices for it that are up, the CNI's own before those that somebody else has made.
-
-    A device that takes any network identifier says that it has 0.
-    """
+    """Return the devices of this encapsulation that are up, the CNI's first. VNI 0 means any and becomes None."""
     kind, port = TUNNEL_KINDS[encapsulation], PORTS[encapsulation]
-    found = [
+    devices = [
         TunnelEnd(region, node, link["name"], kind, link.get("port") or port, link.get("vni") or None, link["mac"])
         for link in links
         if link["kind"] == kind and link["up"]
     ]
-    return sorted(found, key=lambda end: not any(word in end.name for word in ("calico", "cilium", "tunl0", "gene")))
+    return sorted(
+        devices, key=lambda device: not any(word in device.name for word in ("calico", "cilium", "tunl0", "gene"))
+    )
 
 
 def _batch(mark: bytes) -> dict[str, Any]:
@@ -554,12 +555,12 @@ def _batch(mark: bytes) -> dict[str, Any]:
 
 
 def _address(pod: ProbePod) -> IPv4Address:
-    assert pod.address is not None, "a probe that is ready has an address"
+    assert pod.address is not None, "a ready probe pod has an address"
     return pod.address
 
 
 def _dissected(data: bytes) -> CapturedPacket:
-    """What a packet is. On its way only its time to live changes, and with it the checksum of its header."""
+    """Zero the TTL and checksum, which change per hop, so that all captures of a packet share a cache entry."""
     return _dissect_once(data[:8] + b"\0" + data[9:10] + b"\0\0" + data[12:])
 
 

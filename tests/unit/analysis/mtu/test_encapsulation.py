@@ -1,4 +1,4 @@
-"""What is judged of the wire: made-up captures and packets, whole and with one thing wrong."""
+"""Test the encapsulation judges on synthetic captures and crafted packets."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def inventory():
 
 
 def seen(source, target, **changes):
-    """The packet of a marked probe from the pod of one node to that of another."""
+    """Build a marked VXLAN packet between the pods of two nodes."""
     packet = CapturedPacket(
         outer_source=source.address,
         outer_destination=target.address,
@@ -69,13 +69,13 @@ def seen(source, target, **changes):
 
 
 def bare(source, target, **changes):
-    """The same without a tunnel."""
+    """Build a marked packet without encapsulation."""
     addresses = {"outer_source": pod(source).address, "outer_destination": pod(target).address}
     return seen(source, target, **addresses, port=20257, vni=None, inner_source=None, inner_destination=None, **changes)
 
 
 def captured(node, source=A, target=B, *, there=None, back=None, answered=True, extra=()):
-    """What one place saw of a probe and of its answer."""
+    """Build one node's capture of a probe and its reply."""
     marked = [packet for packet in (there or seen(source, target), back or seen(target, source)) if packet != "lost"]
     return Capture(
         region=node.region,
@@ -106,18 +106,18 @@ def thrown(sender, node, arrived=True, reached=True, address=None):
 
 
 def wire(**changes):
-    """All as planned."""
+    """Build conforming facts, with `changes` applied."""
     facts = OnTheWire(
         tunnels=tuple(
             TunnelEnd(node.region, node.name, "vxlan.calico", "vxlan", 4789, 4096, node.tunnel_mac)
             for node in LAB.nodes
         ),
         captures=(captured(A), captured(B)),
-        hand_made=(
+        crafted=(
             *(thrown(a, b) for a in LAB.nodes for b in LAB.nodes if a != b),
             *(thrown(STRANGER, node, False, False, node.public_address) for node in LAB.nodes),
         ),
-        strangers=(STRANGER,),
+        external_hosts=(STRANGER,),
     )
     return replace(facts, **changes)
 
@@ -136,10 +136,10 @@ def outcomes(facts, plan=PLAN):
 
 
 def turned(facts, outcome):
-    """The requirements with that outcome; all others must be met."""
-    told = outcomes(facts)
-    assert set(told.values()) <= {outcome, Outcome.MET}
-    return {requirement for requirement, each in told.items() if each is outcome}
+    """Return the requirements with this outcome, and assert that all others are met."""
+    results = outcomes(facts)
+    assert set(results.values()) <= {outcome, Outcome.MET}
+    return {requirement for requirement, result in results.items() if result is outcome}
 
 
 def violated(facts):
@@ -150,31 +150,31 @@ def inconclusive(facts):
     return turned(facts, Outcome.INCONCLUSIVE)
 
 
-def test_all_is_met_when_all_is_as_planned():
+def test_conforming_facts_are_met():
     assert set(outcomes(wire()).values()) == {Outcome.MET}
 
 
-def test_nothing_applies_where_nothing_is_encapsulated():
+def test_not_applicable_without_encapsulation():
     plan = replace(PLAN, encapsulation=Encapsulation.NONE)
     assert set(outcomes(OnTheWire(), plan).values()) == {Outcome.NOT_APPLICABLE}
 
 
-def test_packets_that_may_not_be_made_are_not_missed():
-    told = outcomes(wire(hand_made=(), unsent="no raw sockets"))
-    assert {each for each, outcome in told.items() if outcome is Outcome.NOT_TESTED} == {
+def test_not_tested_without_raw_sockets():
+    results = outcomes(wire(crafted=(), skip_reason="no raw sockets"))
+    assert {name for name, outcome in results.items() if outcome is Outcome.NOT_TESTED} == {
         "NET-MTU-009",
         "NET-UNDR-010",
     }
 
 
-def test_no_facts_prove_nothing():
+def test_empty_facts_are_inconclusive():
     assert set(outcomes(OnTheWire()).values()) == {Outcome.INCONCLUSIVE}
 
 
-# --- what is captured -----------------------------------------------------------------------------------------------
+# Captures
 
 
-def test_a_bare_packet_breaks_both_promises_and_its_direction_is_named():
+def test_unencapsulated_probe_names_direction():
     facts = wire(captures=(captured(A, there=bare(A, B)), captured(B, there=bare(A, B))))
     assert violated(facts) == {"NET-MTU-004", "NET-MTU-005"}
     (finding,) = verdicts(facts)["NET-MTU-004"].findings
@@ -182,7 +182,7 @@ def test_a_bare_packet_breaks_both_promises_and_its_direction_is_named():
     assert "not encapsulated" in finding.observed
 
 
-def test_somebody_elses_bare_packet_is_not_held_against_the_probes():
+def test_unmarked_leak_violates_only_leak_requirement():
     stray = bare(B, A, protocol=6, marked=False)
     facts = wire(captures=(captured(A, extra=(stray,)), captured(B)))
     assert violated(facts) == {"NET-MTU-005"}
@@ -192,66 +192,66 @@ def test_somebody_elses_bare_packet_is_not_held_against_the_probes():
 
 
 @pytest.mark.parametrize(
-    ("change", "words"),
+    ("change", "message"),
     [
-        pytest.param({"vni": 4097}, "network identifier 4097, where the receiver's tunnel takes 4096", id="identifier"),
-        pytest.param({"port": 8472}, "UDP port 8472, where the receiver's tunnel listens at 4789", id="port"),
+        pytest.param({"vni": 4097}, "VNI 4097, but the receiver's tunnel uses 4096", id="vni"),
+        pytest.param({"port": 8472}, "UDP port 8472, but the receiver's tunnel uses 4789", id="port"),
         pytest.param({"protocol": 4, "port": None, "vni": None}, "encapsulated with IP-in-IP", id="protocol"),
-        pytest.param({"outer_source": IPv4Address("203.0.113.7")}, "outside 203.0.113.7 -> ", id="outer address"),
+        pytest.param({"outer_source": IPv4Address("203.0.113.7")}, "outer header 203.0.113.7 -> ", id="outer address"),
     ],
 )
-def test_a_tunnel_that_is_not_as_planned_is_found(change, words):
+def test_detects_header_mismatch(change, message):
     facts = wire(captures=(captured(A, there=seen(A, B, **change)), captured(B)))
     assert violated(facts) == {"NET-MTU-004"}
     (finding,) = verdicts(facts)["NET-MTU-004"].findings
-    assert words in finding.observed
+    assert message in finding.observed
 
 
-def test_outer_packets_that_must_stay_whole_are_remarked_on():
+def test_warns_about_outer_df_bit():
     facts = wire(captures=(captured(A, there=seen(A, B, dont_fragment=True)), captured(B)))
     assert not violated(facts)
     (warning,) = verdicts(facts)["NET-MTU-004"].warnings
     assert warning.startswith(f"{A.name} -> {B.name}")
 
 
-def test_an_end_that_takes_any_identifier_takes_any():
+def test_wildcard_device_accepts_any_vni():
     facts = wire()
-    ends = tuple(replace(end, vni=None) for end in facts.tunnels)
+    devices = tuple(replace(device, vni=None) for device in facts.tunnels)
     captures = (captured(A, there=seen(A, B, vni=7)), captured(B))
-    assert not violated(replace(facts, tunnels=ends, captures=captures))
+    assert not violated(replace(facts, tunnels=devices, captures=captures))
 
 
-def test_ip_in_ip_has_neither_port_nor_identifier():
+def test_ipip_needs_no_port_or_vni():
     plan = replace(PLAN, encapsulation=Encapsulation.IPIP)
-    header = {"protocol": 4, "port": None, "vni": None, "dont_fragment": True}  # as the packet inside has it
-    ends = tuple(replace(end, kind="ipip", port=None, vni=None) for end in wire().tunnels)
+    header = {"protocol": 4, "port": None, "vni": None, "dont_fragment": True}  # DF is copied from the inner header
+    devices = tuple(replace(device, kind="ipip", port=None, vni=None) for device in wire().tunnels)
     captures = tuple(captured(node, there=seen(A, B, **header), back=seen(B, A, **header)) for node in (A, B))
-    verdict = judge_encapsulated(plan, inventory(), wire(tunnels=ends, captures=captures))
+    verdict = judge_encapsulated(plan, inventory(), wire(tunnels=devices, captures=captures))
     assert (verdict.outcome, verdict.warnings) == (Outcome.MET, ())
 
 
-def test_a_capture_that_missed_what_was_answered_proves_nothing():
+def test_uncaptured_successful_probe_is_inconclusive():
     facts = wire(captures=(captured(A, there="lost", back="lost"), captured(B)))
     assert inconclusive(facts) == {"NET-MTU-004", "NET-MTU-005"}
 
 
-def test_a_probe_that_was_lost_says_nothing_while_others_go_the_same_way():
+def test_ignores_lost_probe_in_covered_direction():
     lost = captured(A, there="lost", back="lost", answered=False)
     assert not inconclusive(wire(captures=(*wire().captures, lost)))
 
 
-def test_a_direction_of_which_nothing_was_captured_is_open():
+def test_uncaptured_direction_is_inconclusive():
     facts = wire(captures=(captured(A, back="lost"),))
     assert inconclusive(facts) == {"NET-MTU-004", "NET-MTU-005"}
     assert verdicts(facts)["NET-MTU-005"].findings[0].subject == f"{B.region} -> {A.region}"
 
 
-def test_a_place_that_could_not_capture_leaves_the_captures_open_and_nothing_else():
+def test_capture_gap_affects_only_capture_requirements():
     gap = Gap(A.region, f"node {A.name}: capture", "Operation not permitted", ("captures",))
     assert inconclusive(wire(gaps=(gap,))) == {"NET-MTU-004", "NET-MTU-005"}
 
 
-def test_captures_become_a_file_for_each_place():
+def test_merges_pcap_files_per_host():
     files = pcap_files((captured(A), captured(B), captured(A)))
     assert files == {
         f"{A.name}.pcap": HEADER + 2 * A.name.encode(),
@@ -259,58 +259,58 @@ def test_captures_become_a_file_for_each_place():
     }
 
 
-# --- packets made by hand -------------------------------------------------------------------------------------------
+# Crafted packets
 
 
 def with_throw(changed):
     kept = [
-        each
-        for each in wire().hand_made
-        if (each.from_place, each.node, each.address) != (changed.from_place, changed.node, changed.address)
+        packet
+        for packet in wire().crafted
+        if (packet.from_place, packet.node, packet.address) != (changed.from_place, changed.node, changed.address)
     ]
-    return wire(hand_made=(*kept, changed))
+    return wire(crafted=(*kept, changed))
 
 
-def test_a_packet_that_is_lost_between_two_nodes_names_them():
+def test_lost_packet_names_both_nodes():
     facts = with_throw(thrown(A, B, False, False))
     assert violated(facts) == {"NET-UNDR-010"}
     (finding,) = verdicts(facts)["NET-UNDR-010"].findings
     assert finding.subject == f"{A.name} -> {B.name}"
 
 
-def test_a_packet_that_its_node_drops_has_passed():
+def test_drop_on_receiver_is_warning():
     facts = with_throw(thrown(A, B, False, True))
     assert not violated(facts)
     assert f"{A.name} -> {B.name}" in verdicts(facts)["NET-UNDR-010"].warnings[0]
 
 
-def test_where_nobody_captures_only_arriving_counts():
+def test_undelivered_packet_without_capture_is_violation():
     assert violated(with_throw(thrown(A, B, False, None))) == {"NET-UNDR-010"}
 
 
-def test_one_of_two_packets_is_no_answer():
+def test_unknown_delivery_is_inconclusive():
     assert inconclusive(with_throw(thrown(A, B, None, None))) == {"NET-UNDR-010"}
 
 
-def test_when_no_packet_comes_anywhere_the_instrument_is_doubted():
-    facts = wire(hand_made=tuple(replace(each, arrived=False, reached=False) for each in wire().hand_made))
+def test_total_loss_is_inconclusive():
+    facts = wire(crafted=tuple(replace(packet, arrived=False, reached=False) for packet in wire().crafted))
     assert inconclusive(facts) == {"NET-MTU-009", "NET-UNDR-010"}
 
 
-def test_a_node_that_nothing_was_sent_to_is_told():
-    facts = wire(hand_made=tuple(each for each in wire().hand_made if B.name not in (each.node, each.from_place)))
+def test_unprobed_node_is_inconclusive():
+    facts = wire(crafted=tuple(packet for packet in wire().crafted if B.name not in (packet.node, packet.from_place)))
     assert inconclusive(facts) == {"NET-UNDR-010"}
 
 
-def test_two_nodes_that_sent_each_other_nothing_are_told_though_others_did():
+def test_unprobed_pair_is_inconclusive():
     pair = {A.name, B.name}
-    facts = wire(hand_made=tuple(each for each in wire().hand_made if {each.from_place, each.node} != pair))
+    facts = wire(crafted=tuple(packet for packet in wire().crafted if {packet.from_place, packet.node} != pair))
     assert inconclusive(facts) == {"NET-UNDR-010"}
     subjects = {finding.subject for finding in verdicts(facts)["NET-UNDR-010"].findings}
     assert subjects == {f"{A.name} -> {B.name}", f"{B.name} -> {A.name}"}
 
 
-def test_a_strangers_packet_that_comes_to_a_pod_is_a_violation_with_the_way_it_took():
+def test_delivered_external_packet_names_address():
     facts = with_throw(thrown(STRANGER, B, True, True, B.public_address))
     assert violated(facts) == {"NET-MTU-009"}
     (finding,) = verdicts(facts)["NET-MTU-009"].findings
@@ -321,64 +321,64 @@ def let_in(facts):
     return judge_tunnels_closed(PLAN, facts, operator_gets_in(LAB))
 
 
-def test_a_strangers_packet_that_only_the_node_drops_was_let_in_all_the_same():
+def test_external_packet_dropped_by_node_is_exposure():
     facts = with_throw(thrown(STRANGER, B, False, True, B.public_address))
     assert not violated(facts)
     assert let_in(facts).outcome is Outcome.VIOLATED
     assert B.name in let_in(facts).findings[0].subject
 
 
-def test_a_tunnel_is_closed_where_a_capture_sees_nodes_and_no_stranger():
+def test_closed_tunnel_needs_captured_control():
     assert let_in(wire()).outcome is Outcome.MET
-    blind = tuple(replace(each, reached=None) for each in wire().hand_made)
-    assert let_in(wire(hand_made=blind)).outcome is Outcome.INCONCLUSIVE
+    uncaptured = tuple(replace(packet, reached=None) for packet in wire().crafted)
+    assert let_in(wire(crafted=uncaptured)).outcome is Outcome.INCONCLUSIVE
 
 
-def test_one_node_without_a_capture_leaves_it_open_whether_tunnels_are_closed():
-    blind = tuple(replace(each, reached=None) if each.node == B.name else each for each in wire().hand_made)
-    verdict = let_in(wire(hand_made=blind))
+def test_exposure_needs_capture_on_every_node():
+    uncaptured = tuple(replace(packet, reached=None) if packet.node == B.name else packet for packet in wire().crafted)
+    verdict = let_in(wire(crafted=uncaptured))
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert B.name in verdict.observed
 
 
-def test_a_stranger_that_could_send_nothing_leaves_it_open_whether_tunnels_are_closed():
+def test_exposure_is_inconclusive_if_sender_fails():
     assert let_in(OnTheWire()).outcome is Outcome.NOT_TESTED
-    gap = Gap("", "the internet: packets made by hand", "no python3 there", ("strangers",))
+    gap = Gap("", "the internet: crafted packets", "python3 not found", ("external_hosts",))
     assert let_in(OnTheWire(gaps=(gap,))).outcome is Outcome.INCONCLUSIVE
 
 
-def test_silence_from_a_stranger_counts_only_where_nodes_are_heard():
-    deaf = tuple(
-        replace(each, arrived=False) if each.sender is Sender.MESH_NODE and each.node == B.name else each
-        for each in wire().hand_made
+def test_external_drop_needs_delivered_control():
+    failed_controls = tuple(
+        replace(packet, arrived=False) if packet.sender is Sender.MESH_NODE and packet.node == B.name else packet
+        for packet in wire().crafted
     )
-    assert "NET-MTU-009" in inconclusive(wire(hand_made=deaf))
+    assert "NET-MTU-009" in inconclusive(wire(crafted=failed_controls))
 
 
-def test_a_node_that_no_stranger_could_send_to_is_open():
-    facts = wire(hand_made=tuple(each for each in wire().hand_made if each.sender is Sender.MESH_NODE))
+def test_missing_external_packets_are_inconclusive():
+    facts = wire(crafted=tuple(packet for packet in wire().crafted if packet.sender is Sender.MESH_NODE))
     assert inconclusive(facts) == {"NET-MTU-009"}
 
 
-def test_silence_from_a_stranger_counts_only_where_the_internet_leads_to_the_node():
-    inside = wire(
-        hand_made=tuple(
-            replace(each, address=next(node.address for node in LAB.nodes if node.name == each.node))
-            for each in wire().hand_made
+def test_external_drop_needs_confirmed_public_address():
+    private = wire(
+        crafted=tuple(
+            replace(packet, address=next(node.address for node in LAB.nodes if node.name == packet.node))
+            for packet in wire().crafted
         )
     )
     by_vpn = operator_gets_in(LAB, lambda node: node.address)
-    for facts, underlay in ((inside, operator_gets_in(LAB)), (inside, by_vpn), (wire(), Underlay())):
+    for facts, underlay in ((private, operator_gets_in(LAB)), (private, by_vpn), (wire(), Underlay())):
         verdict = verdicts(facts, underlay=underlay)["NET-MTU-009"]
         assert verdict.outcome is Outcome.INCONCLUSIVE
         assert len(verdict.findings) == len(LAB.nodes)
 
 
-def test_one_address_that_the_internet_leads_to_is_enough():
+def test_one_confirmed_address_per_node_suffices():
     more = tuple(thrown(STRANGER, node, False, False) for node in LAB.nodes)
-    assert not inconclusive(wire(hand_made=(*wire().hand_made, *more)))
+    assert not inconclusive(wire(crafted=(*wire().crafted, *more)))
 
 
-def test_a_stranger_that_could_not_send_leaves_the_tunnel_between_nodes_alone():
-    gap = Gap("", "the internet: packets made by hand", "no python3 there", ("strangers",))
+def test_external_sender_gap_does_not_affect_node_pairs():
+    gap = Gap("", "the internet: crafted packets", "python3 not found", ("external_hosts",))
     assert inconclusive(wire(gaps=(gap,))) == {"NET-MTU-009"}

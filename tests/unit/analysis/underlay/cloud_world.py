@@ -1,4 +1,4 @@
-"""What a cloud tells of a lab's networks when nothing is wrong, as facts, and every judge that reads it."""
+"""Build conforming cloud facts from lab topologies, and run the judges that read them."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ ANYBODY = IPv4Network("0.0.0.0/0")
 
 @dataclass(frozen=True)
 class CloudWorld:
-    """The plan, and the facts that judges of the cloud read."""
+    """The inputs of the VPC and security group judges."""
 
     plan: Plan
     networks: Networks
@@ -44,22 +44,22 @@ class CloudWorld:
     addressing: Addressing
 
     def edit(self, collection: str, change: Callable, where: Callable = lambda item: True) -> CloudWorld:
-        """`change` applied to the items of the cloud's facts that `where` picks; items changed to None are gone."""
+        """Apply `change` to the items that `where` selects. A result of None removes the item."""
         items = getattr(self.networks, collection)
         assert any(where(item) for item in items), f"nothing to change in {collection}"
         changed = (change(item) if where(item) else item for item in items)
         return self.telling(**{collection: tuple(item for item in changed if item is not None)})
 
     def telling(self, **facts: Any) -> CloudWorld:
-        """The cloud says this of itself."""
+        """Replace fields of the cloud facts."""
         return replace(self, networks=replace(self.networks, **facts))
 
-    def planned(self, **figures: Any) -> CloudWorld:
-        """The plan says this of the underlay."""
-        return replace(self, plan=replace(self.plan, underlay=replace(self.plan.underlay, **figures)))
+    def planned(self, **fields: Any) -> CloudWorld:
+        """Replace fields of the underlay plan."""
+        return replace(self, plan=replace(self.plan, underlay=replace(self.plan.underlay, **fields)))
 
     def rules(self, region: str, change: Callable[[tuple[SecurityRule, ...]], tuple[SecurityRule, ...]]) -> CloudWorld:
-        """The rules of the region's security group, changed."""
+        """Apply `change` to the rules of the region's security group."""
         return self.edit(
             "security_groups", lambda g: replace(g, rules=tuple(change(g.rules))), lambda g: g.region == region
         )
@@ -83,42 +83,42 @@ JUDGES: dict[str, Callable[[CloudWorld], Verdict]] = {
     "NET-MTU-002": lambda w: rulesets.judge_size_reports_let_in(w.plan, w.networks),
 }
 ONLY = {"aws": {"NET-UNDR-009", "NET-UNDR-016"}, "azure": {"NET-UNDR-005", "NET-UNDR-013"}}
-"""Requirements that speak of one cloud's profile only."""
+"""Requirements that apply to only one of the two lab profiles."""
 
 
 def verdicts(world: CloudWorld) -> dict[str, Verdict]:
-    """What every judge that is for that cloud says of it."""
+    """Run the judges that apply to the world's cloud."""
     others = set().union(*(names for cloud_name, names in ONLY.items() if cloud_name != world.plan.underlay.cloud))
     return {name: judge(world) for name, judge in JUDGES.items() if name not in others}
 
 
 def violated(world: CloudWorld) -> set[str]:
-    """The requirements that are violated."""
+    """Return the ids of the violated requirements."""
     return {name for name, verdict in verdicts(world).items() if verdict.outcome is Outcome.VIOLATED}
 
 
 @cache
 def aws() -> CloudWorld:
-    """The networks of the `aws-calico` lab."""
+    """Return the facts of the `aws-calico` profile."""
     return world_of(aws_calico("demo"))
 
 
 @cache
 def azure() -> CloudWorld:
-    """The networks of the `azure-cilium` lab."""
+    """Return the facts of the `azure-cilium` profile."""
     return world_of(azure_cilium("demo"))
 
 
 def world_of(lab: LabTopology) -> CloudWorld:
-    switch = True if lab.cloud == AZURE else None
+    peering_option = True if lab.cloud == AZURE else None
     state = "Connected" if lab.cloud == AZURE else "active"
-    ranges = {region.name: region.plan.network for region in lab.regions}
+    cidrs = {region.name: region.plan.network for region in lab.regions}
     others = {region.name: [other for other in lab.regions if other is not region] for region in lab.regions}
     return CloudWorld(
         plan=lab.plan,
         networks=Networks(
             networks=tuple(
-                Network(region.name, ranges[region.name], (region.plan.node_cidr,)) for region in lab.regions
+                Network(region.name, cidrs[region.name], (region.plan.node_cidr,)) for region in lab.regions
             ),
             route_tables=tuple(
                 RouteTable(
@@ -126,11 +126,11 @@ def world_of(lab: LabTopology) -> CloudWorld:
                     f"rtb-{region.name}",
                     (region.plan.node_cidr,),
                     (
-                        CloudRoute(ranges[region.name], RouteTarget.LOCAL),
+                        CloudRoute(cidrs[region.name], RouteTarget.LOCAL),
                         CloudRoute(ANYBODY, RouteTarget.INTERNET, gateway_name(lab, region.name)),
                         *(
                             CloudRoute(
-                                ranges[other.name], RouteTarget.PEERING, peering_name(lab, region.name, other.name)
+                                cidrs[other.name], RouteTarget.PEERING, peering_name(lab, region.name, other.name)
                             )
                             for other in others[region.name]
                         ),
@@ -143,11 +143,11 @@ def world_of(lab: LabTopology) -> CloudWorld:
                     region.name,
                     peering_name(lab, region.name, other.name),
                     other.name,
-                    ranges[other.name],
+                    cidrs[other.name],
                     True,
                     state,
-                    switch,
-                    switch,
+                    peering_option,
+                    peering_option,
                 )
                 for region in lab.regions
                 for other in others[region.name]
@@ -198,10 +198,10 @@ def world_of(lab: LabTopology) -> CloudWorld:
         ),
         addressing=Addressing(
             tuple(
-                Pool(region.name, name, each.plan.pod_cidr, each is not region, True, "vxlan", "always", 26)
+                Pool(region.name, name, owner.plan.pod_cidr, owner is not region, True, "vxlan", "always", 26)
                 for region in lab.regions
-                for each in lab.regions
-                for name in (f"pool-{each.name}",)
+                for owner in lab.regions
+                for name in (f"pool-{owner.name}",)
             ),
             (),
         ),

@@ -1,4 +1,4 @@
-"""What nodes and the outside see of the underlay, well and broken, and what judges make of it."""
+"""Test the judges of node connectivity, port exposure, sysctls, capacity, clocks and peering loss."""
 
 from dataclasses import dataclass, replace
 from functools import cache
@@ -52,7 +52,7 @@ GIB = 1 << 30
 
 @dataclass(frozen=True)
 class Scene:
-    """A world and its underlay."""
+    """The inputs of the node judges."""
 
     world: object
     underlay: Underlay
@@ -71,7 +71,7 @@ class Scene:
 
 @cache
 def scene(cni=Cni.CALICO_BGP):
-    """Everything as it should be."""
+    """Build conforming facts."""
     world = perfect()
     world = world.edit(
         "inventory",
@@ -105,19 +105,19 @@ def scene(cni=Cni.CALICO_BGP):
         "inventory",
         "services",
         *(
-            Service(region, "kube-system", "clustermesh-apiserver", None, "NodePort", (2379,), (32379 + place,))
-            for place, region in enumerate((EAST, OHIO, WEST))
+            Service(region, "kube-system", "clustermesh-apiserver", None, "NodePort", (2379,), (32379 + index,))
+            for index, region in enumerate((EAST, OHIO, WEST))
         ),
     )
     world = replace(world, plan=replace(world.plan, cni=cni))
-    doors = plan_doors(world.plan, world.inventory)
-    nodes = doors.endpoints
-    public = {end: IPv4Address(f"198.18.0.{place}") for place, end in enumerate(nodes, 1)}
+    port_plan = plan_doors(world.plan, world.inventory)
+    nodes = port_plan.endpoints
+    public = {end: IPv4Address(f"198.18.0.{index}") for index, end in enumerate(nodes, 1)}
     outside = [
-        OutsideKnock(stand, end.region, end.node, str(public[end]), door, ProbeProtocol.TCP, port, outcome)
-        for stand, outcome in ((Stand.OPERATOR, OPEN), (Stand.INTERNET, DROPPED))
+        OutsideKnock(vantage, end.region, end.node, str(public[end]), role, ProbeProtocol.TCP, port, outcome)
+        for vantage, outcome in ((Stand.OPERATOR, OPEN), (Stand.INTERNET, DROPPED))
         for end in nodes
-        for door, port in doors.outside(stand, end.address)
+        for role, port in port_plan.outside(vantage, end.address)
     ]
     settings = (
         ("net.ipv4.ip_forward", "1"),
@@ -131,13 +131,15 @@ def scene(cni=Cni.CALICO_BGP):
             for b in nodes
             if a.region != b.region
         ),
-        knocks=tuple(Knock(k.source, k.target, k.door, k.port, OPEN) for k in doors.knockers),
+        port_probes=tuple(
+            Knock(probe.source, probe.target, probe.role, probe.port, OPEN) for probe in port_plan.knockers
+        ),
         outside=tuple(outside),
-        stands=(Stand.OPERATOR, Stand.INTERNET),
+        vantages=(Stand.OPERATOR, Stand.INTERNET),
         settings=tuple(
             KernelSetting(end.region, end.node, name, value, value) for end in nodes for name, value in settings
         ),
-        clocks=tuple(ClockOffset(end.region, end.node, 0.001 * place, 0.004) for place, end in enumerate(nodes)),
+        clocks=tuple(ClockOffset(end.region, end.node, 0.001 * index, 0.004) for index, end in enumerate(nodes)),
     )
     networks = Networks((), instances=tuple(Instance(end.region, end.node, end.address, public[end]) for end in nodes))
     return Scene(world, underlay, networks)
@@ -159,289 +161,303 @@ JUDGES = {
 }
 
 
-def outcomes(s):
-    return {number: judge(s).outcome for number, judge in JUDGES.items()}
+def outcomes(case):
+    return {number: judge(case).outcome for number, judge in JUDGES.items()}
 
 
-def only(s, **expected):
-    """Those that are not met."""
-    return {number: outcome.value for number, outcome in outcomes(s).items() if outcome is not Outcome.MET}
+def only(case):
+    """Return the outcomes other than met, by requirement number."""
+    return {number: outcome.value for number, outcome in outcomes(case).items() if outcome is not Outcome.MET}
 
 
-def found(s, number):
-    return [f"{finding.subject}: {finding.observed}" for finding in JUDGES[number](s).findings]
+def found(case, number):
+    return [f"{finding.subject}: {finding.observed}" for finding in JUDGES[number](case).findings]
 
 
 @pytest.mark.parametrize("cni", [Cni.CALICO_BGP, Cni.CILIUM_CLUSTERMESH])
-def test_all_is_met_where_all_is_well(cni):
+def test_conforming_facts_are_met(cni):
     assert only(scene(cni)) == {9: "inconclusive"} if cni is Cni.CILIUM_CLUSTERMESH else not only(scene(cni))
 
 
-def test_nothing_seen_is_never_met():
-    s = replace(scene(), underlay=Underlay(gaps=(Gap(EAST, "the underlay", "no probe there"),)), networks=Networks(()))
-    s = replace(s, world=s.world.edit("inventory", "nodes", lambda node: replace(node, cpu=None)))
-    s = replace(s, world=s.world.edit("reachability", "probes", gone))
-    assert set(outcomes(s).values()) == {Outcome.INCONCLUSIVE}
+def test_empty_facts_are_inconclusive():
+    case = replace(scene(), underlay=Underlay(gaps=(Gap(EAST, "the underlay", "no probe pod"),)), networks=Networks(()))
+    case = replace(case, world=case.world.edit("inventory", "nodes", lambda node: replace(node, cpu=None)))
+    case = replace(case, world=case.world.edit("reachability", "probes", gone))
+    assert set(outcomes(case).values()) == {Outcome.INCONCLUSIVE}
 
 
 # --- pings and paths ------------------------------------------------------------------------------------------------
 
 
-def ping_between(a, b, s):
-    ends = s.world.reachability.endpoints
+def ping_between(a, b, case):
+    endpoints = case.world.reachability.endpoints
     return lambda probe: (
         probe.protocol is ProbeProtocol.ICMP
-        and ends[probe.source].on_host
-        and (ends[probe.source].node, ends[probe.target].node) == (a, b)
+        and endpoints[probe.source].on_host
+        and (endpoints[probe.source].node, endpoints[probe.target].node) == (a, b)
     )
 
 
-def test_a_pair_of_nodes_that_is_cut_is_named():
-    s = scene()
-    pair = ping_between("us-east-1-node-2", "us-east-2-node-3", s)
-    s = s.world_edit("reachability", "probes", lambda probe: replace(probe, outcome=DROPPED), pair)
-    assert only(s) == {6: "violated"}
-    assert found(s, 6) == ["us-east-1-node-2 -> us-east-2-node-3: no answer"]
+def test_names_disconnected_node_pair():
+    case = scene()
+    pair = ping_between("us-east-1-node-2", "us-east-2-node-3", case)
+    case = case.world_edit("reachability", "probes", lambda probe: replace(probe, outcome=DROPPED), pair)
+    assert only(case) == {6: "violated"}
+    assert found(case, 6) == ["us-east-1-node-2 -> us-east-2-node-3: no answer"]
 
 
-def test_a_whole_region_that_is_cut_is_one_finding():
-    s = scene()
-    ends = s.world.reachability.endpoints
-    s = s.world_edit(
+def test_groups_disconnected_region_into_one_finding():
+    case = scene()
+    endpoints = case.world.reachability.endpoints
+    case = case.world_edit(
         "reachability",
         "probes",
         lambda probe: replace(probe, outcome=DROPPED),
         lambda probe: (
-            ends[probe.source].on_host and ends[probe.source].region == EAST and ends[probe.target].region == OHIO
+            endpoints[probe.source].on_host
+            and endpoints[probe.source].region == EAST
+            and endpoints[probe.target].region == OHIO
         ),
     )
-    assert found(s, 6) == ["all 4 nodes of us-east-1 -> all 4 nodes of us-east-2: no answer"]
+    assert found(case, 6) == ["all 4 nodes of us-east-1 -> all 4 nodes of us-east-2: no answer"]
 
 
-def test_pings_of_an_agent_that_was_unwell_prove_nothing():
-    s = scene()
-    pair = ping_between("us-east-1-node-2", "us-east-2-node-3", s)
-    s = s.world_edit("reachability", "probes", lambda probe: replace(probe, outcome=DROPPED), pair)
-    ends = s.world.reachability.endpoints
-    s = s.world_edit(
+def test_unhealthy_agent_is_inconclusive():
+    case = scene()
+    pair = ping_between("us-east-1-node-2", "us-east-2-node-3", case)
+    case = case.world_edit("reachability", "probes", lambda probe: replace(probe, outcome=DROPPED), pair)
+    endpoints = case.world.reachability.endpoints
+    case = case.world_edit(
         "reachability",
         "agents",
         lambda agent: replace(agent, loopback_ok=False),
-        lambda agent: ends[agent.endpoint].on_host and ends[agent.endpoint].node == "us-east-1-node-2",
+        lambda agent: endpoints[agent.endpoint].on_host and endpoints[agent.endpoint].node == "us-east-1-node-2",
     )
-    assert only(s) == {6: "inconclusive"}
+    assert only(case) == {6: "inconclusive"}
 
 
-def test_a_ping_that_was_not_sent_is_missed():
-    s = scene()
-    s = s.world_edit("reachability", "probes", gone, ping_between("us-east-1-node-2", "us-east-2-node-3", s))
-    assert only(s) == {6: "inconclusive"}
+def test_missing_ping_is_inconclusive():
+    case = scene()
+    case = case.world_edit("reachability", "probes", gone, ping_between("us-east-1-node-2", "us-east-2-node-3", case))
+    assert only(case) == {6: "inconclusive"}
 
 
 @pytest.mark.parametrize("hop", ["203.0.113.9", "8.8.8.8"])
-def test_a_public_hop_is_a_violation(hop):
-    s = scene().edit(
+def test_public_hop_is_violation(hop):
+    case = scene().edit(
         "traces",
         lambda trace: replace(trace, hops=(trace.hops[0], IPv4Address(hop), trace.hops[2])),
         lambda trace: (trace.source.region, trace.target.region) == (EAST, WEST),
     )
-    assert only(s) == {7: "violated"}
-    (finding,) = found(s, 7)
-    assert finding.startswith(f"us-east-1 -> us-west-1: {hop} on the way")
+    assert only(case) == {7: "violated"}
+    (finding,) = found(case, 7)
+    assert finding.startswith(f"us-east-1 -> us-west-1: public hop {hop}")
 
 
-def test_a_public_hop_tells_even_where_the_end_was_not_reached():
-    s = scene().edit(
+def test_public_hop_in_incomplete_trace_is_violation():
+    case = scene().edit(
         "traces", lambda trace: replace(trace, hops=(IPv4Address("203.0.113.9"),), reached=False), lambda trace: True
     )
-    assert JUDGES[7](s).outcome is Outcome.VIOLATED
+    assert JUDGES[7](case).outcome is Outcome.VIOLATED
 
 
-def test_silent_hops_prove_nothing_against_a_path():
-    s = scene().edit("traces", lambda trace: replace(trace, hops=(None, None, trace.hops[2])))
-    assert not only(s)
+def test_ignores_unresponsive_hops():
+    case = scene().edit("traces", lambda trace: replace(trace, hops=(None, None, trace.hops[2])))
+    assert not only(case)
 
 
-def test_paths_that_end_nowhere_leave_the_question_open():
-    s = scene().edit(
+def test_incomplete_traces_are_inconclusive():
+    case = scene().edit(
         "traces",
         lambda trace: replace(trace, hops=trace.hops[:1], reached=False),
         lambda trace: (trace.source.region, trace.target.region) == (EAST, WEST),
     )
-    assert only(s) == {7: "inconclusive"}
-    assert found(s, 7) == ["us-east-1 -> us-west-1: 10.0.1.1, and no answer from 10.2.1.10"]
+    assert only(case) == {7: "inconclusive"}
+    assert found(case, 7) == ["us-east-1 -> us-west-1: 10.0.1.1, and no reply from 10.2.1.10"]
 
 
 # --- ports ----------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    ("door", "number", "place"),
+    ("role", "number", "message"),
     [
-        (Door.MESH_STORE, 11, "all 4 nodes of us-east-1 -> us-east-2-node-1 (mesh-store, 6443): no answer"),
+        (Door.MESH_STORE, 11, "all 4 nodes of us-east-1 -> us-east-2-node-1 (mesh-control-plane, 6443): no answer"),
         (Door.KUBELET, 18, None),
         (Door.TYPHA, 18, None),
         (Door.API_SERVER, 18, None),
     ],
 )
-def test_a_filtered_port_turns_the_requirement_that_speaks_of_it(door, number, place):
-    def concerns(knock):
-        if knock.door is not door:
+def test_filtered_port_violates_its_requirement(role, number, message):
+    def selects(probe):
+        if probe.role is not role:
             return False
-        return place is None or (knock.source.region, knock.target.region) == (EAST, OHIO)
+        return message is None or (probe.source.region, probe.target.region) == (EAST, OHIO)
 
-    s = scene().edit("knocks", lambda knock: replace(knock, outcome=DROPPED), concerns)
-    assert only(s) == {number: "violated"}
-    if place:
-        assert found(s, number) == [place]
+    case = scene().edit("port_probes", lambda probe: replace(probe, outcome=DROPPED), selects)
+    assert only(case) == {number: "violated"}
+    if message:
+        assert found(case, number) == [message]
 
 
 def with_store_at(region, *balancers):
-    """A Cilium mesh in which one region's store has no port of nodes, but these load balancers."""
-    s = scene(Cni.CILIUM_CLUSTERMESH).world_edit(
+    """Build a Cilium mesh where one region's clustermesh-apiserver has these load balancers and no NodePort."""
+    case = scene(Cni.CILIUM_CLUSTERMESH).world_edit(
         "inventory",
         "services",
-        lambda each: replace(each, kind="LoadBalancer", node_ports=(), balancers=balancers),
-        lambda each: each.region == region,
+        lambda service: replace(service, kind="LoadBalancer", node_ports=(), balancers=balancers),
+        lambda service: service.region == region,
     )
-    knocks = tuple(Knock(k.source, k.target, k.door, k.port, OPEN) for k in plan_doors(*planned(s)).knockers)
-    return replace(s, underlay=replace(s.underlay, knocks=knocks))
+    port_probes = tuple(
+        Knock(probe.source, probe.target, probe.role, probe.port, OPEN) for probe in plan_doors(*planned(case)).knockers
+    )
+    return replace(case, underlay=replace(case.underlay, port_probes=port_probes))
 
 
-def planned(s):
-    return s.world.plan, s.world.inventory
+def planned(case):
+    return case.world.plan, case.world.inventory
 
 
-def test_a_mesh_store_behind_a_load_balancer_is_tried_there():
+def test_probes_clustermesh_load_balancer():
     balancer = IPv4Address("10.2.1.200")
-    s = with_store_at(WEST, balancer)
-    assert JUDGES[11](s).outcome is Outcome.MET
-    kept_out = s.edit("knocks", lambda k: replace(k, outcome=DROPPED), lambda k: k.target.address == balancer)
-    assert JUDGES[11](kept_out).outcome is Outcome.VIOLATED
-    assert f"load balancer {balancer} (mesh-store, 2379)" in found(kept_out, 11)[0]
+    case = with_store_at(WEST, balancer)
+    assert JUDGES[11](case).outcome is Outcome.MET
+    filtered = case.edit(
+        "port_probes", lambda probe: replace(probe, outcome=DROPPED), lambda probe: probe.target.address == balancer
+    )
+    assert JUDGES[11](filtered).outcome is Outcome.VIOLATED
+    assert f"load balancer {balancer} (mesh-control-plane, 2379)" in found(filtered, 11)[0]
 
 
-def test_a_mesh_store_without_any_known_entrance_is_open_though_the_others_are_reached():
-    s = with_store_at(WEST)
-    assert JUDGES[11](s).outcome is Outcome.INCONCLUSIVE
-    assert WEST in found(s, 11)[0]
+def test_unexposed_clustermesh_service_is_inconclusive():
+    case = with_store_at(WEST)
+    assert JUDGES[11](case).outcome is Outcome.INCONCLUSIVE
+    assert WEST in found(case, 11)[0]
 
 
-@pytest.mark.parametrize("door", [Door.MESH_STORE, Door.KUBELET, Door.BGP])
-def test_a_refusal_proves_the_network(door):
-    s = scene().edit("knocks", lambda knock: replace(knock, outcome=REFUSED), where(door=door))
-    assert not only(s)
-    assert any("nobody listens" in warning for judge in JUDGES.values() for warning in judge(s).warnings)
+@pytest.mark.parametrize("role", [Door.MESH_STORE, Door.KUBELET, Door.BGP])
+def test_refused_connection_counts_as_unfiltered(role):
+    case = scene().edit("port_probes", lambda probe: replace(probe, outcome=REFUSED), where(role=role))
+    assert not only(case)
+    assert any("no listener" in warning for judge in JUDGES.values() for warning in judge(case).warnings)
 
 
-def test_the_ports_of_the_other_mesh():
-    s = scene(Cni.CILIUM_CLUSTERMESH)
-    ports = {(knock.target.region, knock.port) for knock in s.underlay.knocks if knock.door is Door.MESH_STORE}
+def test_probes_cilium_ports():
+    case = scene(Cni.CILIUM_CLUSTERMESH)
+    ports = {(probe.target.region, probe.port) for probe in case.underlay.port_probes if probe.role is Door.MESH_STORE}
     assert ports == {(EAST, 32379), (OHIO, 32380), (WEST, 32381)}
-    s = s.edit("knocks", lambda knock: replace(knock, outcome=DROPPED), where(door=Door.HEALTH, port=4240))
-    assert JUDGES[18](s).outcome is Outcome.VIOLATED
+    case = case.edit("port_probes", lambda probe: replace(probe, outcome=DROPPED), where(role=Door.HEALTH, port=4240))
+    assert JUDGES[18](case).outcome is Outcome.VIOLATED
 
 
-def test_a_knock_that_was_not_made_is_missed():
-    s = scene().edit(
-        "knocks", gone, lambda knock: knock.door is Door.KUBELET and knock.source.node == "us-east-1-node-2"
+def test_missing_port_probe_is_inconclusive():
+    case = scene().edit(
+        "port_probes", gone, lambda probe: probe.role is Door.KUBELET and probe.source.node == "us-east-1-node-2"
     )
-    assert only(s) == {18: "inconclusive"}
+    assert only(case) == {18: "inconclusive"}
 
 
-def silent_bgp(s, of=lambda knock: True):
-    return s.edit(
-        "knocks", lambda knock: replace(knock, outcome=DROPPED), lambda knock: knock.door is Door.BGP and of(knock)
+def silent_bgp(case, selects=lambda probe: True):
+    return case.edit(
+        "port_probes",
+        lambda probe: replace(probe, outcome=DROPPED),
+        lambda probe: probe.role is Door.BGP and selects(probe),
     )
 
 
-def signed(s):
-    return s.world_edit("configuration", "peerings", lambda peering: replace(peering, authenticated=True))
+def signed(case):
+    return case.world_edit("configuration", "peerings", lambda peering: replace(peering, authenticated=True))
 
 
-def from_reflectors(knock):
-    return knock.source.node.endswith("-1")
+def from_reflectors(probe):
+    return probe.source.node.endswith("-1")
 
 
-def test_without_signatures_a_silent_bgp_port_is_filtered_even_where_a_session_still_stands():
-    s = silent_bgp(scene(), from_reflectors)
-    assert only(s) == {9: "violated"}
+def test_bgp_timeout_without_md5_is_violation():
+    case = silent_bgp(scene(), from_reflectors)
+    assert only(case) == {9: "violated"}
 
 
-def test_with_signatures_an_answer_to_a_neighbour_proves_the_port():
+def test_md5_uses_probes_from_non_peers():
     assert not only(silent_bgp(signed(scene()), from_reflectors))
 
 
-def test_with_signatures_a_port_that_answers_nobody_is_filtered():
-    s = silent_bgp(signed(scene()), lambda knock: knock.target.region == WEST)
-    assert only(s) == {9: "violated"}
+def test_md5_timeout_from_all_nodes_is_violation():
+    case = silent_bgp(signed(scene()), lambda probe: probe.target.region == WEST)
+    assert only(case) == {9: "violated"}
 
 
-def test_with_signatures_and_without_neighbours_a_session_proves_the_port():
-    s = signed(scene())
-    s = s.world_edit("inventory", "nodes", gone, lambda node: not node.name.endswith("-1"))
-    s = s.edit("knocks", gone, lambda knock: not from_reflectors(knock))
-    s = silent_bgp(s)
-    assert JUDGES[9](s).outcome is Outcome.MET
-    s = s.world_edit("routing", "sessions", lambda session: replace(session, state="Active"))
-    assert JUDGES[9](s).outcome is Outcome.INCONCLUSIVE
+def test_md5_falls_back_to_session_state():
+    case = signed(scene())
+    case = case.world_edit("inventory", "nodes", gone, lambda node: not node.name.endswith("-1"))
+    case = case.edit("port_probes", gone, lambda probe: not from_reflectors(probe))
+    case = silent_bgp(case)
+    assert JUDGES[9](case).outcome is Outcome.MET
+    case = case.world_edit("routing", "sessions", lambda session: replace(session, state="Active"))
+    assert JUDGES[9](case).outcome is Outcome.INCONCLUSIVE
 
 
 # --- from outside ---------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(("outcome", "verdict"), [(DROPPED, "violated"), (REFUSED, "violated"), (INCONCLUSIVE, None)])
-def test_the_operator_must_get_in(outcome, verdict):
-    s = scene().edit(
+def test_administrator_must_connect(outcome, verdict):
+    case = scene().edit(
         "outside",
-        lambda knock: replace(knock, outcome=outcome),
-        where(stand=Stand.OPERATOR, node="us-west-1-node-3", door=Door.SSH),
+        lambda probe: replace(probe, outcome=outcome),
+        where(vantage=Stand.OPERATOR, node="us-west-1-node-3", role=Door.SSH),
     )
-    assert only(s).get(12) == verdict
+    assert only(case).get(12) == verdict
 
 
-def test_a_region_that_nobody_tried_to_administer_is_missed():
-    s = scene().edit("outside", gone, where(stand=Stand.OPERATOR, region=WEST, door=Door.API_SERVER))
-    assert only(s) == {12: "inconclusive"}
-    assert found(s, 12) == ["us-west-1: the Kubernetes API: nothing was tried there"]
+def test_missing_admin_probe_is_inconclusive():
+    case = scene().edit("outside", gone, where(vantage=Stand.OPERATOR, region=WEST, role=Door.API_SERVER))
+    assert only(case) == {12: "inconclusive"}
+    assert found(case, 12) == ["us-west-1: the Kubernetes API: not probed"]
 
 
 @pytest.mark.parametrize("outcome", [OPEN, REFUSED])
-def test_what_answers_the_internet_is_a_violation(outcome):
-    s = scene().edit(
+def test_response_to_internet_is_violation(outcome):
+    case = scene().edit(
         "outside",
-        lambda knock: replace(knock, outcome=outcome),
-        where(stand=Stand.INTERNET, node="us-east-2-node-1", port=2379),
+        lambda probe: replace(probe, outcome=outcome),
+        where(vantage=Stand.INTERNET, node="us-east-2-node-1", port=2379),
     )
-    assert only(s) == {14: "violated"}
-    assert found(s, 14)[0].startswith("us-east-2-node-1: etcd, 2379")
+    assert only(case) == {14: "violated"}
+    assert found(case, 14)[0].startswith("us-east-2-node-1: etcd, 2379")
 
 
-def test_a_silence_counts_only_where_the_operator_was_answered():
-    s = scene().edit("outside", lambda knock: replace(knock, outcome=DROPPED), where(stand=Stand.OPERATOR, region=EAST))
-    assert only(s) == {12: "violated", 14: "inconclusive"}
-
-
-def test_a_region_whose_nodes_could_not_be_listed_may_be_open_to_the_internet():
-    s = scene().edit("outside", gone, where(region=EAST))
-    s = replace(s, underlay=replace(s.underlay, gaps=(Gap(EAST, "nodes", "the API does not answer"),)))
-    assert JUDGES[14](s).outcome is Outcome.INCONCLUSIVE
-
-
-def test_nodes_that_the_internet_does_not_know_need_no_knock():
-    s = scene()
-    s = replace(
-        s,
-        underlay=replace(s.underlay, outside=tuple(k for k in s.underlay.outside if k.stand is Stand.OPERATOR)),
-        networks=replace(s.networks, instances=tuple(replace(i, public_address=None) for i in s.networks.instances)),
+def test_internet_timeout_needs_admin_control():
+    case = scene().edit(
+        "outside", lambda probe: replace(probe, outcome=DROPPED), where(vantage=Stand.OPERATOR, region=EAST)
     )
-    assert JUDGES[14](s).outcome is Outcome.MET
+    assert only(case) == {12: "violated", 14: "inconclusive"}
 
 
-def test_without_a_place_outside_nothing_is_known():
-    s = scene().edit("outside", gone, where(stand=Stand.INTERNET))
-    s = replace(s, underlay=replace(s.underlay, stands=(Stand.OPERATOR,)))
-    assert found(s, 14) == ["the internet: there is none"]
+def test_exposure_of_unlisted_nodes_is_inconclusive():
+    case = scene().edit("outside", gone, where(region=EAST))
+    case = replace(case, underlay=replace(case.underlay, gaps=(Gap(EAST, "nodes", "API timeout"),)))
+    assert JUDGES[14](case).outcome is Outcome.INCONCLUSIVE
+
+
+def test_private_nodes_need_no_internet_probe():
+    case = scene()
+    case = replace(
+        case,
+        underlay=replace(
+            case.underlay, outside=tuple(probe for probe in case.underlay.outside if probe.vantage is Stand.OPERATOR)
+        ),
+        networks=replace(
+            case.networks, instances=tuple(replace(i, public_address=None) for i in case.networks.instances)
+        ),
+    )
+    assert JUDGES[14](case).outcome is Outcome.MET
+
+
+def test_reports_missing_internet_vantage_point():
+    case = scene().edit("outside", gone, where(vantage=Stand.INTERNET))
+    case = replace(case, underlay=replace(case.underlay, vantages=(Stand.OPERATOR,)))
+    assert found(case, 14) == ["the internet: no vantage point"]
 
 
 # --- settings, sizes, clocks ----------------------------------------------------------------------------------------
@@ -451,98 +467,97 @@ BRIDGE = {"name": "net.bridge.bridge-nf-call-iptables", "node": "us-east-2-node-
 
 
 @pytest.mark.parametrize(
-    ("which", "change", "says"),
+    ("selector", "change", "message"),
     [
         (FORWARD, {"value": "0"}, "us-east-2-node-3: net.ipv4.ip_forward: 0"),
-        (FORWARD, {"persistent": None}, "us-east-2-node-3: net.ipv4.ip_forward: no file sets it"),
-        (FORWARD, {"persistent": "0"}, "us-east-2-node-3: net.ipv4.ip_forward: files set it to 0"),
+        (FORWARD, {"persistent": None}, "us-east-2-node-3: net.ipv4.ip_forward: not set at boot"),
+        (FORWARD, {"persistent": "0"}, "us-east-2-node-3: net.ipv4.ip_forward: set to 0 at boot"),
         (BRIDGE, {"value": "0"}, "us-east-2-node-3: net.bridge.bridge-nf-call-iptables: 0"),
-        (BRIDGE, {"persistent": "0"}, "us-east-2-node-3: net.bridge.bridge-nf-call-iptables: files set it to 0"),
+        (BRIDGE, {"persistent": "0"}, "us-east-2-node-3: net.bridge.bridge-nf-call-iptables: set to 0 at boot"),
     ],
 )
-def test_a_setting_that_is_off_or_will_be(which, change, says):
-    s = scene().edit("settings", lambda setting: replace(setting, **change), where(**which))
-    assert only(s) == {17: "violated"}
-    assert found(s, 17) == [says]
+def test_detects_disabled_or_volatile_sysctl(selector, change, message):
+    case = scene().edit("settings", lambda setting: replace(setting, **change), where(**selector))
+    assert only(case) == {17: "violated"}
+    assert found(case, 17) == [message]
 
 
-def test_a_kernel_without_bridge_filters_loses_nothing():
-    s = scene().edit("settings", lambda setting: replace(setting, value="", persistent=None), where(**BRIDGE))
-    assert not only(s)
+def test_br_netfilter_may_be_absent():
+    case = scene().edit("settings", lambda setting: replace(setting, value="", persistent=None), where(**BRIDGE))
+    assert not only(case)
 
 
-def test_files_that_nobody_read_leave_the_question_open():
-    s = scene().edit("settings", lambda setting: replace(setting, persistent=None, persistent_told=False))
-    assert only(s) == {17: "inconclusive"}
+def test_unread_sysctl_files_are_inconclusive():
+    case = scene().edit("settings", lambda setting: replace(setting, persistent=None, persistence_known=False))
+    assert only(case) == {17: "inconclusive"}
 
 
 @pytest.mark.parametrize("size", [{"cpu": 400}, {"memory": GIB // 2}])
-def test_a_node_without_room_for_the_database(size):
-    s = scene().world_edit("inventory", "nodes", lambda node: replace(node, **size), where(name="us-west-1-node-4"))
-    assert only(s) == {19: "violated"}
-    assert found(s, 19)[0].startswith("us-west-1-node-4: ")
+def test_detects_insufficient_capacity(size):
+    case = scene().world_edit("inventory", "nodes", lambda node: replace(node, **size), where(name="us-west-1-node-4"))
+    assert only(case) == {19: "violated"}
+    assert found(case, 19)[0].startswith("us-west-1-node-4: ")
 
 
-def test_what_runs_on_a_node_takes_its_room_but_for_the_database_itself_and_probes():
-    s = scene()
-    hungry = Pod(WEST, "kube-system", "hungry", "us-west-1-node-4", None, False, "Running", True, cpu=3800)
-    assert JUDGES[19](replace(s, world=s.world.add("inventory", "pods", hungry))).outcome is Outcome.VIOLATED
-    database = replace(hungry, namespace=WEST, name="cockroachdb-0")
-    probe = replace(hungry, labels=(("meshproof/owned", "true"),))
-    assert not only(replace(s, world=s.world.add("inventory", "pods", database, probe)))
+def test_capacity_ignores_database_and_probe_pods():
+    case = scene()
+    large = Pod(WEST, "kube-system", "large", "us-west-1-node-4", None, False, "Running", True, cpu=3800)
+    assert JUDGES[19](replace(case, world=case.world.add("inventory", "pods", large))).outcome is Outcome.VIOLATED
+    database = replace(large, namespace=WEST, name="cockroachdb-0")
+    probe = replace(large, labels=(("meshproof/owned", "true"),))
+    assert not only(replace(case, world=case.world.add("inventory", "pods", database, probe)))
 
 
-def test_a_node_that_takes_no_pods_may_be_small():
-    s = scene().world_edit(
+def test_ignores_unschedulable_node():
+    case = scene().world_edit(
         "inventory", "nodes", lambda node: replace(node, cpu=400, takes_pods=False), where(name="us-west-1-node-1")
     )
-    assert not only(s)
+    assert not only(case)
 
 
-def test_without_planned_requests_sizes_do_not_matter():
-    s = scene()
-    database = replace(s.world.plan.database, cpu=None, memory=None)
-    s = replace(s, world=replace(s.world, plan=replace(s.world.plan, database=database)))
-    assert JUDGES[19](s).outcome is Outcome.NOT_TESTED
+def test_capacity_is_not_tested_without_requests():
+    case = scene()
+    database = replace(case.world.plan.database, cpu=None, memory=None)
+    case = replace(case, world=replace(case.world, plan=replace(case.world.plan, database=database)))
+    assert JUDGES[19](case).outcome is Outcome.NOT_TESTED
 
 
-@pytest.mark.parametrize(("offset", "words"), [(1.5, "1.50 s ahead of"), (-0.3, "310 ms behind")])
-def test_a_clock_that_is_off_is_named_with_its_uncertainty(offset, words):
-    s = scene().edit("clocks", lambda clock: replace(clock, offset=offset), where(node="us-east-2-node-3"))
-    assert only(s) == {20: "violated"}
-    (finding,) = found(s, 20)
-    assert finding.startswith("us-east-2-node-3: ")
-    assert "give or take 4 ms" in finding
+@pytest.mark.parametrize(("offset", "message"), [(1.5, "1.49 s ahead of"), (-0.3, "304 ms behind")])
+def test_reports_clock_offset_and_uncertainty(offset, message):
+    case = scene().edit("clocks", lambda clock: replace(clock, offset=offset), where(node="us-east-2-node-3"))
+    assert only(case) == {20: "violated"}
+    (finding,) = found(case, 20)
+    assert finding == f"us-east-2-node-3: {message} the median (uncertainty 4 ms)"
 
 
-def test_a_vague_clock_proves_nothing():
-    s = scene().edit("clocks", lambda clock: replace(clock, uncertainty=0.4), where(node="us-east-2-node-3"))
-    assert only(s) == {20: "inconclusive"}
+def test_uncertain_offset_is_inconclusive():
+    case = scene().edit("clocks", lambda clock: replace(clock, uncertainty=0.4), where(node="us-east-2-node-3"))
+    assert only(case) == {20: "inconclusive"}
 
 
-def test_a_clock_that_is_off_by_far_tells_even_when_it_is_vague():
-    s = scene().edit(
+def test_offset_beyond_uncertainty_is_violation():
+    case = scene().edit(
         "clocks", lambda clock: replace(clock, offset=9.0, uncertainty=0.4), where(node="us-east-2-node-3")
     )
-    assert only(s) == {20: "violated"}
+    assert only(case) == {20: "violated"}
 
 
 # --- a lost peering -------------------------------------------------------------------------------------------------
 
 
 def loss(**changes):
-    """Every ping in its phase as it should be, but for some."""
+    """Judge a conforming experiment, with outcomes overridden by "PHASE SOURCE TARGET"."""
     plan = scene().world.plan
-    trials = []
+    pings = []
     for phase in Phase:
         for a, b in plan.ordered_pairs():
             cut = phase is Phase.WITHOUT and {a.name, b.name} == {EAST, OHIO}
-            trials.append(
+            pings.append(
                 PairTrial(
                     phase, a.name, b.name, changes.get(f"{phase.name} {a.name} {b.name}", DROPPED if cut else OPEN)
                 )
             )
-    return judge_peering_lost(plan, PeeringLoss(EAST, OHIO, tuple(trials)))
+    return judge_peering_lost(plan, PeeringLoss(EAST, OHIO, tuple(pings)))
 
 
 @pytest.mark.parametrize(
@@ -556,12 +571,12 @@ def loss(**changes):
         (f"WITHOUT {WEST} {OHIO}", INCONCLUSIVE, "inconclusive"),
     ],
 )
-def test_exactly_the_pair_whose_peering_is_gone_is_cut(change, outcome, verdict):
+def test_peering_loss_disconnects_only_its_pair(change, outcome, verdict):
     assert loss(**({change: outcome} if change else {})).outcome.value == verdict
 
 
-def test_one_port_does_not_stand_in_for_another_of_the_same_node():
-    s = scene()
-    for attempt in (each for each in s.underlay.knocks if each.door is Door.KUBELET):
-        underlay = s.edit("knocks", gone, attempt.__eq__).underlay
-        assert judge_cluster_ports(s.world.plan, s.world.inventory, underlay).outcome is Outcome.INCONCLUSIVE
+def test_every_port_of_a_node_needs_its_own_probe():
+    case = scene()
+    for attempt in (probe for probe in case.underlay.port_probes if probe.role is Door.KUBELET):
+        underlay = case.edit("port_probes", gone, attempt.__eq__).underlay
+        assert judge_cluster_ports(case.world.plan, case.world.inventory, underlay).outcome is Outcome.INCONCLUSIVE

@@ -1,4 +1,4 @@
-"""Sets of flows and what rules let in, against an oracle that asks for one packet at a time."""
+"""Test flow sets and security group evaluation against a per-packet oracle."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from analysis.underlay.security_groups.flow_sets import (
 
 EVERYTHING = flows([ANYWHERE])
 
-# A small world, in which every packet can be tried: addresses, protocols and ports at the edges of what rules speak of.
+# Boundary values of the generated rules, few enough to enumerate every combination.
 ADDRESSES = [int(IPv4Address("10.0.0.0")) + offset for offset in (0, 1, 3, 4, 7, 8, 15, 16)] + [0]
 PORTS = [0, 3, 4, 5, 22, 65535]
 ICMP_KINDS = [(3, 0), (3, 4), (8, 0), (8, 1)]
@@ -86,15 +86,15 @@ def flow_sets(draw: st.DrawFn) -> Flows:
     return union(map(flows_of, draw(st.lists(rules(azure=False), max_size=2))))
 
 
-def holds(found: Flows, packet: Packet) -> bool:
+def holds(flow_set: Flows, packet: Packet) -> bool:
     return any(
         all(first <= number <= last for number, (first, last) in zip(packet, box.sides, strict=True))
-        for box in found.boxes
+        for box in flow_set.boxes
     )
 
 
 def matches(rule: SecurityRule, packet: Packet) -> bool:
-    """As a packet filter would look at it, in plain words."""
+    """Match one packet without using flow sets."""
     source, protocol, detail = packet
     if not any(IPv4Address(source) in network for network in rule.sources):
         return False
@@ -113,49 +113,49 @@ def one_group_lets_in(group: SecurityGroup, packet: Packet) -> bool:
     return next((rule.allow for rule in ordered if matches(rule, packet)), False)
 
 
-def let_in(parts: list[Part]) -> Flows:
-    return union(part.flows for part in parts if part.allowed)
+def let_in(decisions: list[Part]) -> Flows:
+    return union(decision.flows for decision in decisions if decision.allowed)
 
 
 @A_FEW
 @given(groups(azure=True))
-def test_priorities_decide_as_for_single_packets(group: SecurityGroup) -> None:
-    admitted = let_in(decide([group], EVERYTHING))
+def test_first_match_by_priority_decides(group: SecurityGroup) -> None:
+    allowed = let_in(decide([group], EVERYTHING))
     for packet in PACKETS:
-        assert holds(admitted, packet) is one_group_lets_in(group, packet)
+        assert holds(allowed, packet) is one_group_lets_in(group, packet)
 
 
 @A_FEW
 @given(st.lists(groups(azure=False), min_size=1, max_size=3))
-def test_rules_that_only_let_in_all_count(found: list[SecurityGroup]) -> None:
-    admitted = let_in(decide(found, EVERYTHING))
+def test_aws_rules_are_additive(attached: list[SecurityGroup]) -> None:
+    allowed = let_in(decide(attached, EVERYTHING))
     for packet in PACKETS:
-        assert holds(admitted, packet) is any(one_group_lets_in(group, packet) for group in found)
+        assert holds(allowed, packet) is any(one_group_lets_in(group, packet) for group in attached)
 
 
 @A_FEW
 @given(groups(azure=True), groups(azure=True))
-def test_of_several_groups_with_priorities_each_must_let_in(one: SecurityGroup, other: SecurityGroup) -> None:
-    admitted = let_in(decide([one, other], EVERYTHING))
+def test_every_azure_group_must_allow(first: SecurityGroup, second: SecurityGroup) -> None:
+    allowed = let_in(decide([first, second], EVERYTHING))
     for packet in PACKETS:
-        assert holds(admitted, packet) is (one_group_lets_in(one, packet) and one_group_lets_in(other, packet))
+        assert holds(allowed, packet) is (one_group_lets_in(first, packet) and one_group_lets_in(second, packet))
 
 
 @A_FEW
 @given(groups(azure=True), flow_sets())
-def test_every_flow_is_decided_about_once_and_by_the_rule_that_is_named(group: SecurityGroup, wanted: Flows) -> None:
-    parts = decide([group], wanted)
+def test_each_flow_has_one_deciding_rule(group: SecurityGroup, traffic: Flows) -> None:
+    decisions = decide([group], traffic)
     ordered = sorted(group.rules, key=lambda rule: rule.priority or 0)
     for packet in PACKETS:
-        deciding = [part for part in parts if holds(part.flows, packet)]
-        assert len(deciding) == holds(wanted, packet)
-        for part in deciding:
-            assert part.rule == next((rule for rule in ordered if matches(rule, packet)), None)
+        deciding = [decision for decision in decisions if holds(decision.flows, packet)]
+        assert len(deciding) == holds(traffic, packet)
+        for decision in deciding:
+            assert decision.rule == next((rule for rule in ordered if matches(rule, packet)), None)
 
 
 @A_FEW
 @given(flow_sets(), flow_sets())
-def test_sets_combine_as_sets_do(a: Flows, b: Flows) -> None:
+def test_set_operations_match_membership(a: Flows, b: Flows) -> None:
     for packet in PACKETS:
         in_a, in_b = holds(a, packet), holds(b, packet)
         assert holds(a | b, packet) is (in_a or in_b)
@@ -165,17 +165,17 @@ def test_sets_combine_as_sets_do(a: Flows, b: Flows) -> None:
 
 @A_FEW
 @given(flow_sets(), flow_sets())
-def test_nothing_is_counted_twice_and_nothing_gets_lost(a: Flows, b: Flows) -> None:
-    """By the number of flows, so that no part of the world is left untried."""
+def test_set_operations_match_cardinality(a: Flows, b: Flows) -> None:
+    """Cardinalities cover the entire flow space, unlike the sampled packets."""
     assert size(a | b) == size(a) + size(b) - size(a & b)
     assert size(a - b) == size(a) - size(a & b)
     assert not (a - a)
     assert not (a - (a | b))
 
 
-def size(found: Flows) -> int:
+def size(flow_set: Flows) -> int:
     total = 0
-    for box in found.boxes:
+    for box in flow_set.boxes:
         volume = 1
         for first, last in box.sides:
             volume *= last - first + 1
@@ -183,24 +183,24 @@ def size(found: Flows) -> int:
     return total
 
 
-def test_a_hole_in_the_middle_leaves_what_is_around_it() -> None:
-    around = list(Box((0, 9), (0, 9), (0, 9)).without(Box((4, 5), (4, 5), (4, 5))))
-    assert len(around) == 6
-    assert size(Flows(tuple(around))) == 1000 - 8
+def test_subtracting_inner_box_leaves_six() -> None:
+    remainder = list(Box((0, 9), (0, 9), (0, 9)).without(Box((4, 5), (4, 5), (4, 5))))
+    assert len(remainder) == 6
+    assert size(Flows(tuple(remainder))) == 1000 - 8
 
 
 @A_FEW
-@given(st.lists(st.tuples(st.integers(0, 300), st.integers(0, 40)).map(lambda run: (run[0], run[0] + run[1]))))
-def test_runs_of_addresses_become_the_networks_that_hold_just_them(runs: list[tuple[int, int]]) -> None:
-    held = sorted(int(address) for network in networks_of(runs) for address in network)
-    assert held == sorted({number for first, last in runs for number in range(first, last + 1)})
+@given(st.lists(st.tuples(st.integers(0, 300), st.integers(0, 40)).map(lambda pair: (pair[0], sum(pair)))))
+def test_summarized_cidrs_cover_intervals_exactly(intervals: list[tuple[int, int]]) -> None:
+    covered = sorted(int(address) for network in networks_of(intervals) for address in network)
+    assert covered == sorted({number for first, last in intervals for number in range(first, last + 1)})
 
 
 @pytest.mark.parametrize(
-    ("found", "words"),
+    ("flow_set", "text"),
     [
         (NOTHING, "nothing"),
-        (EVERYTHING, "everything from 0.0.0.0/0"),
+        (EVERYTHING, "all traffic from 0.0.0.0/0"),
         (flows([IPv4Network("10.0.0.0/24")], TCP, (179, 179)), "TCP 179 from 10.0.0.0/24"),
         (
             flows([IPv4Network("10.0.0.0/25"), IPv4Network("10.0.0.128/25")], IPIP),
@@ -217,10 +217,10 @@ def test_runs_of_addresses_become_the_networks_that_hold_just_them(runs: list[tu
         (EVERYTHING - flows([ANYWHERE], 4), "IP protocols 0 to 3 and IP protocols 5 to 255 from 0.0.0.0/0"),
     ],
 )
-def test_sets_are_told_in_the_words_of_engineers(found: Flows, words: str) -> None:
-    assert str(found) == words
+def test_formats_flow_sets(flow_set: Flows, text: str) -> None:
+    assert str(flow_set) == text
 
 
-def test_ports_without_a_protocol_are_those_of_tcp_and_udp() -> None:
+def test_ports_without_protocol_match_tcp_and_udp() -> None:
     rule = SecurityRule("any", True, None, (ANYWHERE,), ports=(22, 22))
     assert str(flows_of(rule)) == "TCP 22 and UDP 22 from 0.0.0.0/0"

@@ -1,4 +1,4 @@
-"""Every way in which a cloud deviates from the plan turns the requirement that speaks of it, and is told by name."""
+"""Test that each VPC or security group misconfiguration violates exactly the expected requirements."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, fields, replace
 
 import pytest
+from pydantic import TypeAdapter
 
 from analysis.core.layer import Layer
 from analysis.core.plan import Encapsulation
@@ -21,7 +22,7 @@ OPERATOR = network("198.51.100.20/32")
 
 
 def rerouted(region: str, *routes: CloudRoute, without: str = "") -> Callable[[CloudWorld], CloudWorld]:
-    """The region's route table with more routes, and without the one to that destination."""
+    """Return a change that adds routes to the region's table and removes the route to `without`."""
     dropped = without or "255.255.255.255/32"
     return lambda w: w.edit(
         "route_tables",
@@ -53,7 +54,7 @@ def with_sources(region: str, name: str, *sources: str) -> Callable[[CloudWorld]
 
 @dataclass(frozen=True)
 class Fault:
-    """A way to break the cloud: what must be violated by it (and nothing else), and what the first verdict says."""
+    """A misconfiguration, all requirements that it violates, and texts expected in the findings of the first."""
 
     name: str
     world: Callable[[], CloudWorld]
@@ -63,24 +64,22 @@ class Fault:
 
 
 FAULTS = [
-    # Networks and the way out
+    # VPCs and internet routes
     Fault(
-        "a second network",
+        "second VPC",
         aws,
         lambda w: w.telling(networks=(*w.networks.networks, Network(OHIO, network("10.77.0.0/16"), ()))),
         ("NET-UNDR-001",),
         (f"region {OHIO}", "10.1.0.0/16 and 10.77.0.0/16"),
     ),
-    Fault(
-        "no network", aws, lambda w: w.edit("networks", gone, where(region=OHIO)), ("NET-UNDR-001",), ("no network",)
-    ),
+    Fault("no VPC", aws, lambda w: w.edit("networks", gone, where(region=OHIO)), ("NET-UNDR-001",), ("no VPC",)),
     Fault("no default route", aws, rerouted(WEST, without="0.0.0.0/0"), ("NET-UNDR-002",), ("no default route",)),
     Fault(
         "default route to a peering",
         aws,
         rerouted(WEST, route("0.0.0.0/0", RouteTarget.PEERING, f"pcx-{EAST}-{WEST}"), without="0.0.0.0/0"),
         ("NET-UNDR-002",),
-        (f"goes into peering pcx-{EAST}-{WEST}",),
+        (f"targets peering pcx-{EAST}-{WEST}",),
     ),
     Fault(
         "gateway of another region",
@@ -90,11 +89,11 @@ FAULTS = [
         (f"igw-{EAST} of {EAST}",),
     ),
     Fault(
-        "gateway that is gone",
+        "deleted gateway",
         aws,
         rerouted(WEST, route("0.0.0.0/0", RouteTarget.INTERNET, "igw-old"), without="0.0.0.0/0"),
         ("NET-UNDR-002",),
-        ("igw-old, which is not there",),
+        ("igw-old, which does not exist",),
     ),
     Fault(
         "gateway detached",
@@ -108,7 +107,7 @@ FAULTS = [
         azure,
         lambda w: w.edit("instances", lambda i: replace(i, public_address=None), where(node="crdb-westus-node2")),
         ("NET-UNDR-002",),
-        ("crdb-westus-node2", "none beside 10.2.1.5"),
+        ("crdb-westus-node2", "only the private address 10.2.1.5"),
     ),
     Fault(
         "no table for the subnet",
@@ -139,7 +138,7 @@ FAULTS = [
         ("eastus-westus-peer is Initiated",),
     ),
     Fault(
-        "peering with a network that was made again",
+        "peering with a recreated VPC",
         aws,
         lambda w: w.edit(
             "peerings",
@@ -147,7 +146,7 @@ FAULTS = [
             where(region=EAST, peer_region=OHIO),
         ),
         ("NET-UNDR-003",),
-        ("leads to 10.9.0.0/16", "10.1.1.0/24"),
+        ("connects to 10.9.0.0/16", "10.1.1.0/24"),
     ),
     Fault(
         "forwarded traffic forbidden",
@@ -172,17 +171,17 @@ FAULTS = [
         aws,
         rerouted(EAST, route("10.1.0.0/16", RouteTarget.PEERING, f"pcx-{EAST}-{WEST}"), without="10.1.0.0/16"),
         ("NET-UNDR-004",),
-        (f"pcx-{EAST}-{WEST}, which leads to {WEST}", "10.1.1.0/24 of us-east-2"),
+        (f"pcx-{EAST}-{WEST}, which connects to {WEST}", "10.1.1.0/24 of us-east-2"),
     ),
     Fault(
         "wrong peering for a part of the subnet",
         aws,
         rerouted(EAST, route("10.1.1.128/25", RouteTarget.PEERING, f"pcx-{EAST}-{WEST}")),
         ("NET-UNDR-004",),
-        ("10.1.1.128/25 of us-east-2", f"leads to {WEST}"),
+        ("10.1.1.128/25 of us-east-2", f"connects to {WEST}"),
     ),
     Fault(
-        "peering that is not there",
+        "deleted peering",
         aws,
         rerouted(EAST, route("10.1.0.0/16", RouteTarget.PEERING, "pcx-old"), without="10.1.0.0/16"),
         ("NET-UNDR-004",),
@@ -193,37 +192,37 @@ FAULTS = [
         aws,
         rerouted(EAST, route("10.1.1.0/24", RouteTarget.NOWHERE)),
         ("NET-UNDR-004",),
-        ("10.1.1.0/24 is a dead end",),
+        ("10.1.1.0/24 is a blackhole route",),
     ),
     Fault(
-        "black hole that nobody needs",
+        "black hole for an unused CIDR",
         azure,
         rerouted(EASTUS, route("10.78.0.0/16", RouteTarget.NOWHERE)),
         ("NET-UNDR-004",),
-        ("10.78.0.0/16 is a dead end",),
+        ("10.78.0.0/16 is a blackhole route",),
     ),
     Fault(
-        "route by an instance",
+        "route via an instance",
         aws,
         rerouted(EAST, route("10.1.1.0/24", RouteTarget.INSTANCE, "nat-1")),
         ("NET-UNDR-004",),
-        ("goes to instance nat-1",),
+        ("targets instance nat-1",),
     ),
-    # What must be let in
+    # Required ingress
     Fault("no rule for pings", aws, without_rule(EAST, "ping"), ("NET-UNDR-006",), ("ICMP type 8 code 0", EAST)),
     Fault(
         "no rule for the tunnel",
         aws,
         without_rule(OHIO, "vxlan"),
         ("NET-UNDR-010",),
-        ("UDP 4789 from 10.0.1.0/24, 10.1.1.0/24 and 10.2.1.0/24 kept out by default",),
+        ("UDP 4789 from 10.0.1.0/24, 10.1.1.0/24 and 10.2.1.0/24 denied by default",),
     ),
     Fault(
         "tunnel from a part of a subnet only",
         aws,
         with_sources(OHIO, "vxlan", "10.0.1.0/24", "10.1.1.0/24", "10.2.1.0/25"),
         ("NET-UNDR-010",),
-        ("UDP 4789 from 10.2.1.128/25 kept out", "rule vxlan lets it in from"),
+        ("UDP 4789 from 10.2.1.128/25 denied", "rule vxlan allows it only from"),
     ),
     Fault(
         "another tunnel's port",
@@ -235,7 +234,7 @@ FAULTS = [
         ("opens UDP 8472, which is another tunnel's port",),
     ),
     Fault(
-        "the port for the protocol",
+        "port 4 instead of protocol 4",
         aws,
         lambda w: with_rule(OHIO, SecurityRule("tunnel", True, TCP, (network("10.0.0.0/8"),), ports=(4, 4)))(
             without_rule(OHIO, "ipip")(replace(w, plan=replace(w.plan, encapsulation=Encapsulation.IPIP)))
@@ -245,104 +244,104 @@ FAULTS = [
     ),
     Fault("no rule for BGP", aws, without_rule(OHIO, "bgp"), ("NET-UNDR-009", "NET-UNDR-018"), ("TCP 179",)),
     Fault(
-        "BGP from the own region only",
+        "BGP from the local region only",
         aws,
         with_sources(OHIO, "bgp", "10.1.1.0/24"),
         ("NET-UNDR-009",),
-        ("TCP 179 from 10.0.1.0/24 and 10.2.1.0/24 kept out", "lets it in from 10.1.1.0/24 only"),
+        ("TCP 179 from 10.0.1.0/24 and 10.2.1.0/24 denied", "allows it only from 10.1.1.0/24"),
     ),
     Fault(
-        "API for operators only",
+        "API for administrators only",
         aws,
         with_sources(WEST, "kubernetes-api", "198.51.100.20/32", "10.2.1.0/24"),
         ("NET-UNDR-011",),
         ("TCP 6443 from 10.0.1.0/24 and 10.1.1.0/24",),
     ),
     Fault("no rule for kubelets", aws, without_rule(WEST, "kubelet"), ("NET-UNDR-018",), ("kubelet", "TCP 10250")),
-    Fault("no rule for sizes", aws, without_rule(WEST, "path-mtu"), ("NET-MTU-002",), ("ICMP type 3 code 4",)),
+    Fault("no rule for PMTU discovery", aws, without_rule(WEST, "path-mtu"), ("NET-MTU-002",), ("ICMP type 3 code 4",)),
     Fault(
-        "custom deny above the networks' own rule",
+        "custom deny overrides the default VNet rule",
         azure,
         with_rule(EASTUS, SecurityRule("Harden", False, UDP, (ANYBODY,), priority=4000)),
         ("NET-UNDR-010",),
-        ("UDP 8472", "kept out by rule Harden"),
+        ("UDP 8472", "denied by rule Harden"),
     ),
-    # What must not be
+    # Forbidden ingress
     Fault(
-        "etcd open to the world",
+        "etcd open to the internet",
         aws,
         with_rule(OHIO, SecurityRule("debug", True, TCP, (ANYBODY,), ports=(2379, 2379))),
         ("NET-UNDR-014",),
-        ("rule debug lets in TCP 2379 (etcd) from 0.0.0.0/0", "everybody"),
+        ("rule debug allows TCP 2379 (etcd) from 0.0.0.0/0", "any source"),
     ),
     Fault(
-        "one half of the world",
+        "one half of the internet",
         aws,
         with_rule(OHIO, SecurityRule("debug", True, TCP, (network("128.0.0.0/1"),), ports=(2000, 3000))),
         ("NET-UNDR-014",),
         ("TCP 2379 (etcd) and TCP 2380 (etcd) from 128.0.0.0/1",),
     ),
     Fault(
-        "IP-in-IP from the world",
+        "IP-in-IP from the internet",
         aws,
         with_rule(OHIO, SecurityRule("tunnel", True, IPIP, (ANYBODY,))),
         ("NET-UNDR-014",),
         ("IP-in-IP (protocol 4) (the tunnel)",),
     ),
     Fault(
-        "everything from everybody",
+        "all traffic from any source",
         aws,
         with_rule(OHIO, SecurityRule("allow-all", True, None, (ANYBODY,))),
         ("NET-UNDR-014", "NET-UNDR-015"),
         ("TCP 26257 (the database)", "UDP 8472 (the tunnel)", "TCP 179 (BGP)"),
     ),
     Fault(
-        "SSH open to the world",
+        "SSH open to the internet",
         azure,
         with_sources(EUROPE, "NsgRuleSSH", "0.0.0.0/0"),
         ("NET-UNDR-015", "NET-UNDR-013"),
-        ("SSH", "open to 0.0.0.0/0", "everybody"),
+        ("SSH", "open to 0.0.0.0/0", "any source"),
     ),
     Fault(
-        "API open to a neighbour of the operator",
+        "API open to a supernet of the administrator CIDR",
         aws,
         with_sources(WEST, "kubernetes-api", "198.51.100.16/28", "10.0.0.0/8"),
         ("NET-UNDR-015",),
-        ("the Kubernetes API", "198.51.100.16/28", "wider than the plan's"),
+        ("the Kubernetes API", "198.51.100.16/28", "wider than planned"),
     ),
     Fault(
-        "a rule more",
+        "extra rule",
         azure,
         with_rule(EASTUS, SecurityRule("Debug", True, TCP, (OPERATOR,), ports=(8080, 8081), priority=350)),
         ("NET-UNDR-013",),
-        ("rule Debug", "lets in TCP 8080-8081 from 198.51.100.20/32"),
+        ("rule Debug", "allows TCP 8080-8081 from 198.51.100.20/32"),
     ),
     Fault(
-        "a port more",
+        "extra port",
         azure,
         lambda w: w.rules(
             EASTUS, lambda rules: (replace(r, ports=(30000, 32768)) if r.ports == (30000, 32767) else r for r in rules)
         ),
         ("NET-UNDR-013",),
-        ("lets in TCP 32768 from",),
+        ("allows TCP 32768 from",),
     ),
     Fault(
-        "a rule less",
+        "missing rule",
         azure,
         without_rule(EASTUS, "NsgRulek8sAPI"),
         ("NET-UNDR-013",),
-        ("keeps out TCP 6443", "missing"),
+        ("denies TCP 6443", "missing"),
     ),
     Fault(
         "a planned rule behind a deny",
         azure,
         with_rule(EASTUS, SecurityRule("NoSsh", False, TCP, (OPERATOR,), ports=(22, 22), priority=99)),
         ("NET-UNDR-013",),
-        ("keeps out TCP 22 from 198.51.100.20/32", "rule NoSsh"),
+        ("denies TCP 22 from 198.51.100.20/32", "rule NoSsh"),
     ),
-    # Foreign addresses
+    # Source/destination check
     Fault(
-        "pods across subnets only are encapsulated",
+        "CrossSubnet pool",
         aws,
         lambda w: replace(
             w,
@@ -379,34 +378,34 @@ FAULTS = [
 
 
 @pytest.mark.parametrize("world", [aws, azure])
-def test_what_is_as_planned_is_met(world: Callable[[], CloudWorld]) -> None:
+def test_conforming_facts_are_met(world: Callable[[], CloudWorld]) -> None:
     unmet = {name: verdict for name, verdict in verdicts(world()).items() if verdict.outcome is not Outcome.MET}
     assert not unmet
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=[fault.name for fault in FAULTS])
-def test_a_deviation_violates_what_speaks_of_it_and_nothing_else(fault: Fault) -> None:
+def test_fault_violates_expected_requirements(fault: Fault) -> None:
     world = fault.break_it(fault.world())
     assert violated(world) == set(fault.violates)
     verdict = verdicts(world)[fault.violates[0]]
-    told = " ".join(f"{f.subject} {f.expected} {f.observed} {f.cause or ''}" for f in verdict.findings)
-    for words in fault.says:
-        assert words in told
+    text = " ".join(f"{f.subject} {f.expected} {f.observed} {f.cause or ''}" for f in verdict.findings)
+    for message in fault.says:
+        assert message in text
 
 
-def test_every_judge_can_say_violated() -> None:
+def test_every_judge_has_a_fault() -> None:
     assert {requirement for fault in FAULTS for requirement in fault.violates} == set(JUDGES)
 
 
 @pytest.mark.parametrize("requirement", JUDGES)
-def test_nothing_is_met_without_facts(requirement: str) -> None:
+def test_empty_facts_are_inconclusive(requirement: str) -> None:
     world = azure() if requirement in ("NET-UNDR-005", "NET-UNDR-013") else aws()
-    nothing = world.telling(**{family.name: () for family in fields(world.networks)})
-    assert JUDGES[requirement](nothing).outcome is Outcome.INCONCLUSIVE
+    empty = world.telling(**{family.name: () for family in fields(world.networks)})
+    assert JUDGES[requirement](empty).outcome is Outcome.INCONCLUSIVE
 
 
 @pytest.mark.parametrize("requirement", JUDGES)
-def test_a_region_that_could_not_be_read_leaves_the_requirement_open(requirement: str) -> None:
+def test_unreadable_region_is_inconclusive(requirement: str) -> None:
     world = azure() if requirement in ("NET-UNDR-005", "NET-UNDR-013") else aws()
     region = world.plan.regions[1].name
     unread = world.telling(
@@ -422,7 +421,7 @@ def test_a_region_that_could_not_be_read_leaves_the_requirement_open(requirement
 
 
 @pytest.mark.parametrize(
-    ("part", "resting"),
+    ("part", "dependent"),
     [
         ("networks", {"NET-UNDR-001"}),
         ("route_tables", {"NET-UNDR-002", "NET-UNDR-004"}),
@@ -430,9 +429,9 @@ def test_a_region_that_could_not_be_read_leaves_the_requirement_open(requirement
         ("peerings", {"NET-UNDR-003", "NET-UNDR-004", "NET-UNDR-005"}),
     ],
 )
-def test_what_is_incomplete_leaves_open_only_what_rests_on_it(part: str, resting: set[str]) -> None:
+def test_gap_affects_only_dependent_requirements(part: str, dependent: set[str]) -> None:
     world = azure().telling(gaps=(Gap(azure().plan.regions[0].name, "a part", "AccessDenied", (part,)),))
-    assert {name for name, verdict in verdicts(world).items() if verdict.outcome is Outcome.INCONCLUSIVE} == resting
+    assert {name for name, verdict in verdicts(world).items() if verdict.outcome is Outcome.INCONCLUSIVE} == dependent
 
 
 @pytest.mark.parametrize(
@@ -444,21 +443,21 @@ def test_what_is_incomplete_leaves_open_only_what_rests_on_it(part: str, resting
         ("NET-UNDR-016", "instances", {"ip_forwarding": None}),
     ],
 )
-def test_what_the_cloud_does_not_tell_is_not_met(requirement: str, collection: str, change: dict) -> None:
+def test_unreported_field_is_inconclusive(requirement: str, collection: str, change: dict) -> None:
     world = azure() if requirement in ("NET-UNDR-005", "NET-UNDR-013") else aws()
     assert JUDGES[requirement](world.edit(collection, lambda item: replace(item, **change))).outcome is (
         Outcome.INCONCLUSIVE
     )
 
 
-def test_a_missing_instance_leaves_the_rules_open() -> None:
+def test_missing_instance_is_inconclusive() -> None:
     world = aws().edit("instances", gone, where(node="us-east-1-node-2"))
     verdict = verdicts(world)["NET-UNDR-010"]
     assert verdict.outcome is Outcome.INCONCLUSIVE
-    assert "3 were" in verdict.findings[0].observed
+    assert "3 observed" in verdict.findings[0].observed
 
 
-def test_without_operators_in_the_plan_only_what_is_certainly_wrong_is_violated() -> None:
+def test_only_wide_sources_violate_without_administrators() -> None:
     unplanned = azure().planned(operators=())
     assert {name for name, verdict in verdicts(unplanned).items() if verdict.outcome is not Outcome.MET} == {
         "NET-UNDR-013",
@@ -468,17 +467,17 @@ def test_without_operators_in_the_plan_only_what_is_certainly_wrong_is_violated(
     assert "NET-UNDR-015" in violated(with_sources(EASTUS, "NsgRuleSSH", "0.0.0.0/0")(unplanned))
 
 
-def test_the_source_check_may_be_off_in_place_of_tunnels() -> None:
-    bare = replace(aws(), addressing=replace(aws().addressing, pools=tuple(
+def test_ip_forwarding_permits_unencapsulated_pools() -> None:
+    unencapsulated = replace(aws(), addressing=replace(aws().addressing, pools=tuple(
         replace(pool, encapsulation="none", encapsulation_mode="never") for pool in aws().addressing.pools
     )))  # fmt: skip
-    assert violated(bare) == {"NET-UNDR-016"}
-    assert not violated(bare.edit("instances", lambda i: replace(i, ip_forwarding=True)))
+    assert violated(unencapsulated) == {"NET-UNDR-016"}
+    assert not violated(unencapsulated.edit("instances", lambda i: replace(i, ip_forwarding=True)))
 
 
 @pytest.mark.parametrize("destination", ["10.0.1.0/24", "10.1.1.0/24"])
-def test_a_route_may_be_as_narrow_as_the_subnet(destination: str) -> None:
-    """The guide's commands have the subnets, its drawing the whole networks: both carry every packet."""
+def test_accepts_route_to_node_subnet(destination: str) -> None:
+    """A route to the remote node subnet is as valid as one to the entire remote VPC."""
     region, other = (WEST, EAST) if destination.startswith("10.0") else (WEST, OHIO)
     narrow = rerouted(
         region,
@@ -488,26 +487,26 @@ def test_a_route_may_be_as_narrow_as_the_subnet(destination: str) -> None:
     assert not violated(narrow)
 
 
-def test_routes_of_the_cloud_for_unused_private_ranges_are_no_dead_ends() -> None:
+def test_ignores_azure_default_blackholes() -> None:
     unused = [route(text, RouteTarget.NOWHERE) for text in ("10.0.0.0/8", "192.168.0.0/16", "100.64.0.0/10")]
     assert not violated(rerouted(EASTUS, *unused)(azure()))
 
 
-def test_an_instance_without_public_address_is_not_exposed() -> None:
+def test_private_instance_is_not_exposed() -> None:
     opened = with_rule(OHIO, SecurityRule("debug", True, TCP, (ANYBODY,), ports=(2379, 2379)))(aws())
-    hidden = opened.edit("instances", lambda i: replace(i, public_address=None), where(region=OHIO))
-    assert "NET-UNDR-014" not in violated(hidden)
+    private = opened.edit("instances", lambda i: replace(i, public_address=None), where(region=OHIO))
+    assert "NET-UNDR-014" not in violated(private)
 
 
-def test_networks_that_nobody_planned_are_remarked_on() -> None:
+def test_warns_about_unplanned_vpc() -> None:
     world = aws().telling(networks=(*aws().networks.networks, Network("eu-west-1", network("10.9.0.0/16"), ())))
     verdict = verdicts(world)["NET-UNDR-001"]
     assert verdict.outcome is Outcome.MET
     assert "eu-west-1" in verdict.warnings[0]
 
 
-def test_a_group_for_some_nodes_only_is_judged_for_those() -> None:
-    """A node may have a group of its own, as a bastion has."""
+def test_judges_each_group_set_separately() -> None:
+    """A node may have an additional group, for example as a bastion host."""
     world = aws()
     first = world.networks.instances[0]
     group = next(group for group in world.networks.security_groups if group.region == first.region)
@@ -519,24 +518,24 @@ def test_a_group_for_some_nodes_only_is_judged_for_those() -> None:
     assert [finding.subject for finding in findings] == ["us-east-1: security group bastion with mesh-nodes"]
 
 
-def test_plans_without_encapsulation_need_no_rule_for_it() -> None:
+def test_tunnel_rule_not_applicable_without_encapsulation() -> None:
     world = replace(aws(), plan=replace(aws().plan, encapsulation=Encapsulation.NONE))
     assert verdicts(world)["NET-UNDR-010"].outcome is Outcome.NOT_APPLICABLE
 
 
-def test_a_foreign_instance_in_the_network_does_no_harm() -> None:
-    """A jump host in the subnet is no node, but it is guarded like one."""
-    jump = Instance(EAST, "", address("10.0.1.99"), None, ip_forwarding=True, groups=("mesh-nodes",))
-    world = aws().telling(instances=(*aws().networks.instances, jump))
+def test_private_bastion_violates_only_internet_access() -> None:
+    """A bastion host that is not a node is judged like one."""
+    bastion = Instance(EAST, "", address("10.0.1.99"), None, ip_forwarding=True, groups=("mesh-nodes",))
+    world = aws().telling(instances=(*aws().networks.instances, bastion))
     assert violated(world) == {"NET-UNDR-002"}
 
 
-def test_what_a_security_group_keeps_out_is_the_underlays_trouble() -> None:
-    """Whichever requirement it breaks: sizes are not to be looked at when it is a rule that is missing."""
+def test_denied_ingress_is_in_underlay_layer() -> None:
+    """A missing rule is an underlay fault, even if it violates an MTU requirement."""
     assert verdicts(without_rule(WEST, "path-mtu")(aws()))["NET-MTU-002"].layer is Layer.UNDERLAY
 
 
-def test_every_kind_of_icmp_is_let_in_by_a_rule_for_all_of_it() -> None:
+def test_icmp_wildcard_allows_all_types() -> None:
     world = aws()
     for region in (EAST, OHIO, WEST):
         for name in ("ping", "path-mtu"):
@@ -545,7 +544,7 @@ def test_every_kind_of_icmp_is_let_in_by_a_rule_for_all_of_it() -> None:
     assert not violated(world)
 
 
-def test_what_a_deny_closes_between_the_regions_may_be_opened_again() -> None:
+def test_custom_rule_may_allow_inter_region_traffic() -> None:
     networks = tuple(region.network or region.node_cidr for region in azure().plan.regions)
     closed = with_rule(EASTUS, SecurityRule("DenyAll", False, None, (ANYBODY,), priority=4000))
     opened = with_rule(EASTUS, SecurityRule("Regions", True, None, networks, priority=3900))
@@ -557,10 +556,15 @@ def test_what_a_deny_closes_between_the_regions_may_be_opened_again() -> None:
     ("balancers", "outcome"),
     [((address("10.1.1.200"),), Outcome.NOT_TESTED), ((), Outcome.INCONCLUSIVE)],
 )
-def test_groups_of_nodes_do_not_guard_a_mesh_store_behind_load_balancers(balancers, outcome):
+def test_node_groups_do_not_cover_load_balancers(balancers, outcome):
     world = azure()
     services = tuple(
-        replace(each, ports=(2379,), node_ports=(), balancers=balancers) for each in world.inventory.services
+        replace(service, ports=(2379,), node_ports=(), balancers=balancers) for service in world.inventory.services
     )
     world = replace(world, inventory=replace(world.inventory, services=services))
     assert verdicts(world)["NET-UNDR-011"].outcome is outcome
+
+
+@pytest.mark.parametrize("spelling", ["blackhole", "nowhere"])
+def test_accepts_both_spellings_of_blackhole_target(spelling: str) -> None:
+    assert TypeAdapter(RouteTarget).validate_python(spelling) is RouteTarget.NOWHERE

@@ -1,4 +1,4 @@
-"""What the observer of the underlay makes of what agents, files and the API tell."""
+"""Test how the underlay observer parses agent results, sysctl files and Kubernetes objects."""
 
 from dataclasses import replace
 from fractions import Fraction
@@ -48,20 +48,20 @@ def hop(address):
     return (OVER, address, "time to live exceeded") if address else (SILENT, None, "no answer")
 
 
-def test_a_trace_ends_where_the_target_answers_first():
-    answers = [hop("10.0.1.1"), hop(None), (ProbeOutcome.OPEN, None, ""), (ProbeOutcome.OPEN, None, "")]
-    trace = read_trace(A, B, answers)
+def test_trace_ends_at_first_reply_from_target():
+    responses = [hop("10.0.1.1"), hop(None), (ProbeOutcome.OPEN, None, ""), (ProbeOutcome.OPEN, None, "")]
+    trace = read_trace(A, B, responses)
     assert trace.hops == (IPv4Address("10.0.1.1"), None, B.address)
     assert trace.reached
 
 
-def test_a_trace_that_ends_nowhere_has_no_silent_tail():
+def test_trims_trailing_timeouts():
     trace = read_trace(A, B, [hop("10.0.1.1"), hop(None), hop("203.0.113.1"), hop(None), hop(None)])
     assert trace.hops == (IPv4Address("10.0.1.1"), None, IPv4Address("203.0.113.1"))
     assert (trace.reached, trace.detail) == (False, "no answer")
 
 
-def test_of_many_nodes_every_one_traces_some_and_all_together_trace_all():
+def test_sampled_traces_cover_all_nodes():
     def nodes(region, number):
         return [Endpoint(region, f"{region}-{k}", f"{region}-{k}", A.address, True) for k in range(number)]
 
@@ -72,29 +72,29 @@ def test_of_many_nodes_every_one_traces_some_and_all_together_trace_all():
     assert {target.node for targets in chosen for target in targets} == {end.node for end in [*few, *many]}
 
 
-def test_the_quickest_round_tells_the_time():
+def test_clock_uses_lowest_rtt():
     rounds = [[100.0, 99.0, 101.0], [102.0, 101.51, 102.02], [103.0, 101.0, 103.5]]
     assert read_clock(HOST, rounds) == ClockOffset("east", "east-1", pytest.approx(0.5), pytest.approx(0.01))
 
 
-def test_settings_are_as_the_kernel_has_them():
-    told = {setting.name: setting.value for setting in read_settings(HOST, ["1\n", "0\n"])}
-    assert told == {
+def test_parses_sysctl_values():
+    values = {setting.name: setting.value for setting in read_settings(HOST, ["1\n", "0\n"])}
+    assert values == {
         "net.ipv4.ip_forward": "1",
         "net.bridge.bridge-nf-call-iptables": "0",
         "module br_netfilter": "loaded",
     }
-    told = {setting.name: setting.value for setting in read_settings(HOST, ["1\n", None])}
-    assert (told["net.bridge.bridge-nf-call-iptables"], told["module br_netfilter"]) == ("", "")
+    values = {setting.name: setting.value for setting in read_settings(HOST, ["1\n", None])}
+    assert (values["net.bridge.bridge-nf-call-iptables"], values["module br_netfilter"]) == ("", "")
 
 
 @pytest.mark.parametrize(
-    ("files", "persistent", "told"),
+    ("files", "persistent", "known"),
     [(None, None, False), ({}, None, True), ({"net.ipv4.ip_forward": "1"}, "1", True)],
 )
-def test_what_a_reboot_does_is_told_by_files_alone(files, persistent, told):
+def test_persistence_comes_from_files(files, persistent, known):
     setting = with_persistence(FORWARD, files)
-    assert (setting.persistent, setting.persistent_told) == (persistent, told)
+    assert (setting.persistent, setting.persistence_known) == (persistent, known)
 
 
 def files(**contents):
@@ -121,11 +121,11 @@ def files(**contents):
         ({}, None),
     ],
 )
-def test_the_file_that_is_applied_last_decides(contents, value):
+def test_last_sysctl_assignment_wins(contents, value):
     assert parse_persistence(files(**contents)).get("net.ipv4.ip_forward") == value
 
 
-def test_modules_are_loaded_from_their_own_files():
+def test_parses_modules_load():
     assert parse_persistence(files(**{"/etc/modules-load.d/k8s.conf": "overlay\nbr_netfilter\n"})) == {
         "module br_netfilter": "loaded"
     }
@@ -150,20 +150,20 @@ def test_modules_are_loaded_from_their_own_files():
         ("3800000k", 3800000000),
     ],
 )
-def test_quantities_are_read_exactly(text, value):
+def test_parses_quantities_exactly(text, value):
     assert parse_quantity(text) == value
 
 
 @pytest.mark.parametrize("text", ["", "much", "1.5 Gi", "12KI", "1ni", "--1", "1mi"])
-def test_what_is_no_quantity_is_refused(text):
+def test_rejects_invalid_quantity(text):
     with pytest.raises(ValueError, match="not a quantity"):
         parse_quantity(text)
 
 
-def test_a_node_tells_its_size_and_whether_it_takes_pods():
+def test_parses_allocatable_and_schedulability():
     node = {"metadata": {"name": "n"}, "status": {"allocatable": {"cpu": "1930m", "memory": "7097Mi"}}}
-    read = read_node("east", node)
-    assert (read.cpu, read.memory, read.takes_pods) == (1930, 7097 << 20, True)
+    parsed = read_node("east", node)
+    assert (parsed.cpu, parsed.memory, parsed.takes_pods) == (1930, 7097 << 20, True)
     tainted = {**node, "spec": {"taints": [{"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"}]}}
     assert not read_node("east", tainted).takes_pods
     assert not read_node("east", {**node, "spec": {"unschedulable": True}}).takes_pods
@@ -171,11 +171,11 @@ def test_a_node_tells_its_size_and_whether_it_takes_pods():
     assert read_node("east", {"metadata": {"name": "n"}}).cpu is None
 
 
-def resources(**wanted):
-    return {"resources": {kind: {"cpu": cpu, "memory": memory} for kind, (cpu, memory) in wanted.items()}}
+def resources(**quantities):
+    return {"resources": {kind: {"cpu": cpu, "memory": memory} for kind, (cpu, memory) in quantities.items()}}
 
 
-def test_a_pod_asks_for_what_its_containers_ask_for_together():
+def test_sums_container_requests():
     spec = {
         "containers": [resources(requests=("250m", "64Mi")), resources(limits=("1", "1Gi")), {}],
         "initContainers": [
@@ -183,8 +183,8 @@ def test_a_pod_asks_for_what_its_containers_ask_for_together():
             {**resources(requests=("100m", "1Mi")), "restartPolicy": "Always"},
         ],
     }
-    read = read_pod("east", {"metadata": {"name": "p", "namespace": "d"}, "spec": spec})
-    assert (read.cpu, read.memory) == (1500, (64 + 1024 + 1) << 20)
+    parsed = read_pod("east", {"metadata": {"name": "p", "namespace": "d"}, "spec": spec})
+    assert (parsed.cpu, parsed.memory) == (1500, (64 + 1024 + 1) << 20)
 
 
 # --- from outside ---------------------------------------------------------------------------------------------------
@@ -196,28 +196,28 @@ def inventory(*gaps, external=None):
 
 def mesh(command):
     return SimpleNamespace(
-        fleet=SimpleNamespace(outposts=(Outpost(Stand.OPERATOR, "the operator", command),)),
+        fleet=SimpleNamespace(outposts=(Outpost(Stand.OPERATOR, "administrator", command),)),
         regions=("east",),
         cluster=lambda _region: SimpleNamespace(server="https://api.east.example:6443"),
     )
 
 
-def test_an_api_server_that_answered_the_runner_is_open_to_the_operator():
-    (knock,) = own_connections(mesh(()), inventory())
-    assert (knock.stand, knock.door, knock.address, knock.port) == (
+def test_runner_api_access_counts_as_admin_probe():
+    (probe,) = own_connections(mesh(()), inventory())
+    assert (probe.vantage, probe.role, probe.address, probe.port) == (
         Stand.OPERATOR,
         Door.API_SERVER,
         "api.east.example",
         6443,
     )
-    assert knock.outcome is ProbeOutcome.OPEN
+    assert probe.outcome is ProbeOutcome.OPEN
 
 
-def test_what_the_runner_reaches_says_nothing_of_an_operator_elsewhere():
+def test_ignores_runner_if_admin_host_is_remote():
     assert list(own_connections(mesh(("ssh", "elsewhere")), inventory())) == []
 
 
-def test_an_api_server_that_did_not_answer_proves_nothing():
+def test_ignores_unreachable_api_server():
     assert list(own_connections(mesh(()), inventory(Gap("east", "nodes", "no answer")))) == []
 
 
@@ -225,14 +225,14 @@ def test_an_api_server_that_did_not_answer_proves_nothing():
     ("by_cloud", "by_cluster", "public"),
     [("198.51.100.7", "198.51.100.8", "198.51.100.7"), (None, "198.51.100.8", "198.51.100.8"), (None, None, None)],
 )
-def test_the_cloud_knows_public_addresses_best(by_cloud, by_cluster, public):
+def test_prefers_public_address_from_cloud(by_cloud, by_cluster, public):
     def address(text):
         return IPv4Address(text) if text else None
 
-    told = Networks((), instances=(Instance("east", "i-0123", A.address, address(by_cloud)),))
-    found = public_nodes(told, inventory(external=address(by_cluster)).nodes)
-    assert [str(each.public_address) for each in found] == ([public] if public else [])
-    assert all(each.node == "east-1" for each in found)
+    networks = Networks((), instances=(Instance("east", "i-0123", A.address, address(by_cloud)),))
+    instances = public_nodes(networks, inventory(external=address(by_cluster)).nodes)
+    assert [str(instance.public_address) for instance in instances] == ([public] if public else [])
+    assert all(instance.node == "east-1" for instance in instances)
 
 
 @pytest.mark.parametrize(
@@ -251,6 +251,6 @@ def test_the_cloud_knows_public_addresses_best(by_cloud, by_cluster, public):
         (DeadlineExceeded("east-1: no end within 20 s"), ProbeOutcome.INCONCLUSIVE),
     ],
 )
-def test_what_ssh_says_is_told_from_what_it_means(error, outcome):
+def test_classifies_ssh_errors(error, outcome):
     node = Outpost(Stand.NODE, "east-1", ("ssh", "east-1"), "east", A.address)
     assert ssh_knock(node, error).outcome is outcome
