@@ -196,11 +196,11 @@ def judge_store_addresses(plan: Plan, inventory: Inventory, federation: Federati
     owners = {node.internal_ip: node for node in inventory.nodes if node.internal_ip is not None}
     services = {service.region: service for service in inventory.services if service.name == STORE}
     listed_services = {service.region for service in inventory.services}
-    opened = {(knock.address, knock.port) for knock in federation.knocks if knock.outcome is ProbeOutcome.OPEN}
+    opened = {(knock.address, knock.port) for knock in federation.connects if knock.outcome is ProbeOutcome.OPEN}
     reached = {(link.region, link.remote) for link in federation.remotes if link.connected and not link.cached}
     regions = regions_by_mesh_name(plan)
     violations: list[Finding] = []
-    gaps = gap_findings(inventory.gaps) + gap_findings(federation.gaps, "settings", "knocks")
+    gaps = gap_findings(inventory.gaps) + gap_findings(federation.gaps, "settings", "connects")
     settings = [setting for setting in federation.settings if setting.remote in regions]
     for setting in settings:
         remote = regions[setting.remote]
@@ -333,7 +333,7 @@ def judge_endpoints_open(plan: Plan, inventory: Inventory, federation: Federatio
     """MESH-CP-012: every node can open the store of every other cluster, at each address that it is configured with."""
     regions = regions_by_mesh_name(plan)
     knocks = [
-        knock for knock in federation.knocks if knock.remote in regions and regions[knock.remote].name != knock.region
+        knock for knock in federation.connects if knock.remote in regions and regions[knock.remote].name != knock.region
     ]
     tried = {(knock.region, knock.node, knock.remote) for knock in knocks}
     told = [knock for knock in knocks if knock.outcome is not ProbeOutcome.INCONCLUSIVE]

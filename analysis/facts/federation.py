@@ -264,7 +264,7 @@ class Federation:
     settings: tuple[RemoteSetting, ...] = ()
     certificates: tuple[StoreCertificate, ...] = ()
     trials: tuple[AccessTrial, ...] = ()
-    knocks: tuple[StoreKnock, ...] = ()
+    connects: tuple[StoreKnock, ...] = ()
     contents: tuple[StoreContent, ...] = ()
     nodes: tuple[KnownNode, ...] = ()
     identities: tuple[KnownIdentity, ...] = ()

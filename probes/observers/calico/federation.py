@@ -175,7 +175,7 @@ def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
         settings=tuple(settings),
         certificates=tuple(certificates),
         trials=(*trials, *_account_trials(plan, views, links)),
-        knocks=knocks,
+        connects=knocks,
         contents=tuple(read_contents(plan, views)),
         services=tuple(services),
         balance=tuple(balance),

@@ -106,7 +106,7 @@ def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
         settings=tuple(setting.fact for setting in readers.settings),
         certificates=stores.certificates,
         trials=stores.trials,
-        knocks=stores.knocks,
+        connects=stores.connects,
         contents=stores.contents,
         nodes=tuple(seen.nodes),
         identities=tuple(

@@ -67,7 +67,7 @@ class StoreFacts:
 
     certificates: tuple[StoreCertificate, ...] = ()
     trials: tuple[AccessTrial, ...] = ()
-    knocks: tuple[StoreKnock, ...] = ()
+    connects: tuple[StoreKnock, ...] = ()
     contents: tuple[StoreContent, ...] = ()
     gaps: tuple[Gap, ...] = ()
 
@@ -106,7 +106,7 @@ def observe_stores(
     return StoreFacts(
         certificates=tuple(one for part in parts for one in part.certificates),
         trials=tuple(one for part in parts for one in part.trials),
-        knocks=tuple(one for part in parts for one in part.knocks),
+        connects=tuple(one for part in parts for one in part.connects),
         contents=tuple(one for part in parts for one in part.contents),
         gaps=tuple(one for part in parts for one in part.gaps),
     )
@@ -271,7 +271,7 @@ def _knock(mesh: Mesh, probe_set: ProbeSet, targets: Mapping[str, list[_Target]]
     """Connect from every node to every address of every store, then try the doors from one place in each region."""
     places = {region: _places(found) for region, found in targets.items()}
     knocks, gaps = observe_knocks(mesh, probe_set, places)
-    return StoreFacts(knocks=knocks, gaps=gaps), _try_doors(mesh, probe_set, targets, knocks)
+    return StoreFacts(connects=knocks, gaps=gaps), _try_doors(mesh, probe_set, targets, knocks)
 
 
 def _places(targets: Iterable[_Target]) -> list[Place]:

@@ -37,7 +37,7 @@ REPORT_WITHIN = timedelta(seconds=6)
 _OWN_STORE = re.compile(r"clustermesh-apiserver\.[^.]+\.svc(\..+)?")
 """The name of the own cluster's store, as a Service."""
 
-_SETTINGS = ("settings", "certificates", "trials", "knocks", "contents")
+_SETTINGS = ("settings", "certificates", "trials", "connects", "contents")
 """What cannot be known of a cluster without its KVStoreMesh's settings."""
 
 

@@ -18,7 +18,7 @@ from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 KNOCK_TIMEOUT_S = 3.0
 WITHIN = timedelta(seconds=20)
-PARTS = ("knocks",)
+PARTS = ("connects",)
 """The fields of `Federation` that a knock fills."""
 
 

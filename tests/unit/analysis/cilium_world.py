@@ -364,7 +364,7 @@ def _federation(mesh: _Mesh) -> Federation:
                 (Credential.PLAIN, Access.CONNECT, False),
             )
         ),
-        knocks=tuple(
+        connects=tuple(
             StoreKnock(node.region, node.name, cluster(other.name), remote.internal_ip, ports[other.name], OPEN)
             for node, other in links
             for remote in mesh.of(other.name)

@@ -51,7 +51,7 @@ def lost_store(world: World, region: str) -> World:
     message = "etcd: dial tcp 10.2.1.4:32380: connect: connection refused"
     return (
         world.edit("federation", "remotes", lambda r: replace(r, **down, message=message), where(remote=name))
-        .edit("federation", "knocks", lambda k: replace(k, outcome=ProbeOutcome.REFUSED), where(remote=name))
+        .edit("federation", "connects", lambda k: replace(k, outcome=ProbeOutcome.REFUSED), where(remote=name))
         .edit("federation", "trials", lambda t: replace(t, allowed=None, detail="refused"), where(region=region))
         .edit("federation", "certificates", lambda c: replace(c, verified=None), where(region=region))
         .edit(
@@ -444,7 +444,7 @@ CONTROL_PLANE = [
         "port of the store blocked for one node",
         lambda w: w.edit(
             "federation",
-            "knocks",
+            "connects",
             lambda k: replace(k, outcome=ProbeOutcome.DROPPED),
             where(node=NODE, remote=cluster(WEST)),
         ),
@@ -685,5 +685,5 @@ def test_an_address_that_is_no_node_is_a_load_balancer_where_a_node_has_opened_i
     balancer = address("20.1.2.3")
     world = PERFECT.edit(
         "federation", "settings", lambda s: replace(s, addresses=(balancer,)), where(remote=cluster(WEST))
-    ).edit("federation", "knocks", lambda k: replace(k, address=balancer), where(remote=cluster(WEST)))
+    ).edit("federation", "connects", lambda k: replace(k, address=balancer), where(remote=cluster(WEST)))
     assert verdicts(world)["NET-ROUTE-007"].outcome is Outcome.MET

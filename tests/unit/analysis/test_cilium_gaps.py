@@ -34,7 +34,7 @@ def test_no_facts_prove_nothing():
 
 def test_an_agent_that_does_not_answer_leaves_open_what_it_would_have_told():
     world = PERFECT.add("federation", "gaps", SILENT)
-    for family in ("remotes", "nodes", "identities", "health", "knocks"):
+    for family in ("remotes", "nodes", "identities", "health", "connects"):
         world = world.edit("federation", family, gone, where(node=NODE))
     assert inconclusive(world) >= {
         "NET-ROUTE-006",
@@ -96,7 +96,7 @@ def test_a_store_that_lets_nobody_in_has_not_proven_that_it_refuses_strangers():
         ("federation", "settings", "NET-ROUTE-007"),
         ("federation", "certificates", "MESH-CP-006"),
         ("federation", "contents", "MESH-CP-003"),
-        ("federation", "knocks", "MESH-CP-012"),
+        ("federation", "connects", "MESH-CP-012"),
         ("components", "components", "MESH-CP-001"),
         ("components", "datapaths", "NET-ROUTE-014"),
     ],
@@ -119,7 +119,7 @@ def test_an_answer_that_does_not_tell_its_cluster_is_none():
 def test_an_inconclusive_knock_at_a_store_is_a_gap():
     world = PERFECT.edit(
         "federation",
-        "knocks",
+        "connects",
         lambda k: replace(k, outcome=ProbeOutcome.INCONCLUSIVE, detail="agent died"),
         where(node=NODE, remote=cluster("westus")),
     )

@@ -92,10 +92,10 @@ def test_agents_that_read_a_copy_nobody_keeps_are_not_connected():
 
 
 def test_a_kvstoremesh_that_is_not_heard_leaves_things_open_and_breaks_none():
-    parts = ("remotes", "settings", "certificates", "trials", "knocks", "contents")
+    parts = ("remotes", "settings", "certificates", "trials", "connects", "contents")
     world = COPIED.add("federation", "gaps", Gap(EAST, "KVStoreMesh", "unknown command", parts))
     world = world.edit("federation", "remotes", gone, where(region=EAST, node=None))
-    for family, source in (("settings", "region"), ("knocks", "region"), ("trials", "tried_from")):
+    for family, source in (("settings", "region"), ("connects", "region"), ("trials", "tried_from")):
         world = world.edit("federation", family, gone, where(**{source: EAST}))
     world = world.edit("federation", "certificates", gone, where(seen_from=EAST))
     assert outcomes(world, Outcome.VIOLATED) == set()
