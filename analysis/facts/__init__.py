@@ -115,8 +115,7 @@ from analysis.facts.reachability import (
     scope_of,
 )
 from analysis.facts.routing import RibRoute, Routing, Session
-from analysis.facts.tls import Attempt, Certificate, Login, MountedFile, Presented, SecretEntry, Tls
-from analysis.facts.tls import Door as DatabaseDoor
+from analysis.facts.tls import Attempt, Certificate, DatabaseDoor, Login, MountedFile, Presented, SecretEntry, Tls
 from analysis.facts.underlay import ClockOffset, Door, KernelSetting, Knock, OutsideKnock, Trace, Underlay
 from analysis.facts.workloads import (
     Binding,

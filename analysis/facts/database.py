@@ -1,7 +1,6 @@
-"""What the database says of itself: its nodes, how they see each other, where its data lies.
+"""Facts reported by the database: membership, connections between nodes, replica placement and client access.
 
-The same facts for every engine. What one engine has and another has not is left empty, and `Database.engine` tells
-judges which promises can be asked of it.
+All engines share these types. Fields that an engine does not support stay empty.
 """
 
 from __future__ import annotations
@@ -12,40 +11,37 @@ from enum import Enum
 from analysis.facts.gap import Gap
 
 COCKROACHDB, POSTGRESQL = "cockroachdb", "postgresql"
-"""Engines: the database that is meant, and the stand-in (PostgreSQL with Patroni and etcd)."""
+"""Engine names. PostgreSQL with Patroni and etcd is the lab's stand-in for CockroachDB."""
 
 
 class NodeRole(str, Enum):
-    """The part that a node has in replication."""
+    """A node's replication role."""
 
     PEER = "peer"
-    """All nodes are alike (CockroachDB)."""
+    """A CockroachDB node."""
 
     PRIMARY = "primary"
-    """The one that takes writes."""
 
     SYNCHRONOUS = "synchronous"
-    """A standby without which no write is acknowledged; it may take over."""
+    """A standby that must confirm every commit, and is eligible for failover."""
 
     REPLICA = "replica"
-    """A standby that may lag behind."""
+    """An asynchronous standby."""
 
 
 @dataclass(frozen=True)
 class DatabaseNode:
-    """A node of the database, as the database lists it.
+    """An entry of the database's membership list. None means that a value was not reported.
 
     Attributes:
-        name: its number (CockroachDB), or its member name (Patroni); unique in the database.
-        region: the `region` tier of its locality, "" where it has none.
-        locality: all tiers as the node states them ("region=us-east-1,zone=a").
-        advertised: host:port by which the others reach it.
-        live: whether the database holds it for live; None when that is not told.
-        version: what it runs ("v23.2.5").
-        role: its part in replication.
-        clock_offset: the mean offset that it measures of the others' clocks (s), None when not told.
-        uptime: for how long it has run (s), None when not told.
-        timeline: of its history (PostgreSQL), None where there are none.
+        name: node ID (CockroachDB) or member name (Patroni).
+        region: the `region` tier of the locality, or "".
+        locality: all tiers, such as "region=us-east-1,zone=a".
+        advertised: the host:port that other nodes connect to.
+        version: such as "v23.2.5".
+        clock_offset: mean offset from the other nodes' clocks, in seconds.
+        uptime: in seconds.
+        timeline: PostgreSQL timeline ID.
     """
 
     name: str
@@ -67,18 +63,15 @@ class DatabaseNode:
 
 @dataclass(frozen=True)
 class Gateway:
-    """What a client in a region finds at the database's entrance there.
+    """The result of connecting to a region's SQL endpoint from that region.
 
     Attributes:
-        region: where the client is.
-        entrance: host:port that it connected to.
-        node: name of the node that answered; "" when none did.
-        node_region: region of that node.
-        cluster: the database cluster's id, as that node tells it.
-        version: what that node runs.
-        read: whether a read of current data succeeded; None when not tried.
-        written: whether a write was acknowledged; None when not tried.
-        detail: why something failed, in the database's words.
+        endpoint: host:port.
+        node: the node that served the connection; "" if the connection failed.
+        cluster: the cluster ID that this node reports.
+        read: whether a consistent read succeeded; None if not attempted.
+        written: whether a write was acknowledged; None if not attempted.
+        detail: the error message.
     """
 
     region: str
@@ -94,12 +87,7 @@ class Gateway:
 
 @dataclass(frozen=True)
 class NodeLink:
-    """The connection of one node to another, as the first one sees it.
-
-    Attributes:
-        healthy: None when it does not tell.
-        round_trip: s, None when not told.
-    """
+    """A connection from one node to another. `round_trip` is in seconds; None means not reported."""
 
     source: str
     target: str
@@ -110,7 +98,7 @@ class NodeLink:
 
 @dataclass(frozen=True)
 class Replica:
-    """One copy of a unit of data. `node` is the name of a node; `region` is "" when its node's locality tells none."""
+    """A replica on the named node. `region` is "" if the node's locality has no region tier."""
 
     node: str
     region: str
@@ -119,16 +107,16 @@ class Replica:
 
 @dataclass(frozen=True)
 class Placement:
-    """Where the copies of one unit of data are: of a range (CockroachDB), or of the whole instance (PostgreSQL).
+    """The replicas of one replication unit: a range (CockroachDB) or the entire instance (PostgreSQL).
 
     Attributes:
-        unit: "range 71", "instance".
-        owner: whose data: "bank.accounts", "system", "meta", "timeseries".
-        replicas: all of them, voters and others.
-        leader: name of the node that holds the lease, or of the primary; "" when not told.
-        moving: a change of replicas is under way (learners).
-        system: the database itself cannot do without it (meta, liveness, users ...).
-        shared_with: further owners. Since v23.1 adjacent tables, also of different databases, may share a range.
+        unit: "range 71" or "instance".
+        owner: a table ("bank.accounts"), "system", "meta" or "timeseries".
+        replicas: voting and non-voting replicas.
+        leader: the leaseholder or primary node; "" if not reported.
+        moving: the range has learner replicas.
+        system: the entire cluster depends on this unit, as on the meta and liveness ranges.
+        shared_with: further owners. Since v23.1 adjacent tables, even of different databases, may share a range.
     """
 
     unit: str
@@ -141,7 +129,7 @@ class Placement:
 
     @property
     def owners(self) -> tuple[str, ...]:
-        """All that have data in it."""
+        """All owners with data in this unit."""
         return (self.owner, *self.shared_with)
 
     @property
@@ -152,13 +140,11 @@ class Placement:
 
 @dataclass(frozen=True)
 class SurvivalGoal:
-    """What a database (in the sense of SQL) is meant to survive.
+    """The multi-region configuration of an SQL database, as in `SHOW DATABASES`.
 
     Attributes:
-        database: its name.
-        goal: "zone" or "region", None where it has no regions.
-        regions: those that it has.
-        primary: the primary one, "" for none.
+        goal: "zone" or "region"; None if the database has no regions.
+        primary: the primary region, or "".
     """
 
     database: str
@@ -169,7 +155,7 @@ class SurvivalGoal:
 
 @dataclass(frozen=True)
 class ReplicationCount:
-    """What one node counts (CockroachDB: its metrics). None when it did not tell."""
+    """A CockroachDB node's counts of under-replicated and unavailable ranges; None if not reported."""
 
     node: str
     underreplicated: int | None
@@ -178,12 +164,12 @@ class ReplicationCount:
 
 @dataclass(frozen=True)
 class Crossing:
-    """A row committed through one region, then read through another with no wait.
+    """A read in one region of a row that was just committed in another.
 
     Attributes:
-        seen: whether the row was there; None when it could not be tried.
-        after: time from the acknowledgement to the answer (s).
-        size: of the row (bytes), where it is a large one; else 0.
+        seen: whether the read returned the row; None if the write or the read failed.
+        latency: seconds from the commit's acknowledgement to the read's response.
+        size: bytes of a large row; 0 for a small row.
     """
 
     written_in: str
@@ -196,11 +182,11 @@ class Crossing:
 
 @dataclass(frozen=True)
 class HealthAnswer:
-    """What a pod answers on the console port, asked from another pod of its region over verified TLS.
+    """The response of a pod's health endpoint, requested from its own region over verified TLS.
 
     Attributes:
-        path: "/health", "/health?ready=1" (Patroni: "/liveness", "/readiness").
-        status: of HTTP, None when nothing answered.
+        path: "/health" or "/health?ready=1" (Patroni: "/liveness" or "/readiness").
+        status: HTTP status; None without a response.
     """
 
     region: str
@@ -212,12 +198,7 @@ class HealthAnswer:
 
 @dataclass(frozen=True)
 class InitTrial:
-    """A further attempt to initialise the database, which must be turned down.
-
-    Attributes:
-        refused: None when it could not be tried.
-        detail: what was said.
-    """
+    """The result of repeating `cockroach init`. `refused` is None if it failed for an unrelated reason."""
 
     region: str
     pod: str
@@ -227,7 +208,7 @@ class InitTrial:
 
 @dataclass(frozen=True)
 class ZoneConfiguration:
-    """`SHOW ZONE CONFIGURATION` (CockroachDB): target ("RANGE default"), and the statement that would make it."""
+    """A CockroachDB zone configuration: its target ("RANGE default") and its `CONFIGURE ZONE` statement."""
 
     target: str
     statement: str
@@ -235,20 +216,18 @@ class ZoneConfiguration:
 
 @dataclass(frozen=True)
 class Database:
-    """All that the database tells of itself.
+    """The fact family "database".
 
     Attributes:
         engine: COCKROACHDB or POSTGRESQL.
-        version: of the product, as it states it; "" when nobody answered.
-        regions: those that the database knows (`SHOW REGIONS FROM CLUSTER`).
-        nodes: empty when nobody told.
-        crossings: of small rows, for every ordered pair of regions.
-        large_rows: of rows of megabytes, each region's once.
-        maximum_offset: of clocks, beyond which nodes stop themselves (s); None when there is none.
-        synchronous: whether a write waits for a second region (PostgreSQL), None when not told or not so.
-        accepts_region: whether the survival goal "region" can be set, tried on a database of our own; None when it
-            could not be tried.
-        gaps: `Gap.parts` names the field that is left open ("nodes", "links", "placement" ...).
+        version: "" if no node responded.
+        regions: the result of `SHOW REGIONS FROM CLUSTER`.
+        cross_region_reads: one read of a small row per ordered pair of regions.
+        large_rows: one read of a multi-megabyte row per writing region.
+        maximum_offset: `--max-offset` in seconds; None if unknown or unsupported.
+        synchronous: whether commits always wait for a standby (PostgreSQL); None if unknown or unsupported.
+        accepts_region_goal: whether a temporary database accepted `SURVIVE REGION FAILURE`; None if unknown.
+        gaps: `Gap.parts` names the incomplete fields.
     """
 
     engine: str
@@ -260,7 +239,7 @@ class Database:
     placement: tuple[Placement, ...] = ()
     goals: tuple[SurvivalGoal, ...] = ()
     counts: tuple[ReplicationCount, ...] = ()
-    crossings: tuple[Crossing, ...] = ()
+    cross_region_reads: tuple[Crossing, ...] = ()
     large_rows: tuple[Crossing, ...] = ()
     health: tuple[HealthAnswer, ...] = ()
     init: tuple[InitTrial, ...] = ()

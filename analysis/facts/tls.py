@@ -1,6 +1,6 @@
-"""Certificates and keys of the database: in secrets, in pods, on the wire; and who is let in.
+"""Facts about the database's certificates, keys, TLS handshakes and login attempts.
 
-No fact holds a private key, nor any part of one: of a key there is only the fingerprint of its public half.
+Facts never contain private key material. A private key is identified by the fingerprint of its public key.
 """
 
 from __future__ import annotations
@@ -15,22 +15,19 @@ from analysis.facts.gap import Gap
 
 @dataclass(frozen=True)
 class Certificate:
-    """An X.509 certificate (RFC 5280).
+    """An X.509 certificate (RFC 5280). Serial and fingerprints are hexadecimal; times are timezone-aware.
 
     Attributes:
-        subject: its common name.
-        issuer: its issuer's common name.
-        serial: in hexadecimal.
-        fingerprint: SHA-256 over the certificate, in hexadecimal.
-        key: SHA-256 over its public key (SubjectPublicKeyInfo), in hexadecimal.
-        issuer_key: likewise, of the certificate that signed it, when that one is among those seen with it; else "".
-        not_before: with time zone.
-        not_after: with time zone.
-        names: DNS names that it is valid for, wildcards as they stand.
-        addresses: IP addresses that it is valid for.
-        authority: it may sign others (basicConstraints CA).
-        server: its extended usages allow serving, or it limits none.
-        client: likewise, being a client.
+        subject: the subject's common name.
+        issuer: the issuer's common name.
+        fingerprint: SHA-256 of the certificate.
+        key: SHA-256 of its SubjectPublicKeyInfo.
+        issuer_key: `key` of the signing certificate; "" if that was not observed with it.
+        names: DNS SANs, including wildcards.
+        addresses: IPv4 SANs.
+        is_ca: the CA flag of basicConstraints.
+        server: the extended key usage includes serverAuth, or is absent.
+        client: the extended key usage includes clientAuth, or is absent.
     """
 
     subject: str
@@ -50,12 +47,12 @@ class Certificate:
 
 @dataclass(frozen=True)
 class SecretEntry:
-    """One key of a Secret in a database namespace.
+    """A data entry of a Secret in a database namespace.
 
     Attributes:
-        entry: the key's name ("node.crt").
-        certificates: what is in it, in its order.
-        private_key: fingerprint of the public half of the private key in it (as `Certificate.key`), "" for none.
+        entry: its name, such as "node.crt".
+        certificates: in PEM order.
+        private_key: the `Certificate.key` that matches the entry's private key; "" if it has none.
     """
 
     region: str
@@ -68,14 +65,14 @@ class SecretEntry:
 
 @dataclass(frozen=True)
 class MountedFile:
-    """A file of the certificate folder in a database pod.
+    """A file mounted in a database pod.
 
     Attributes:
-        mode: permission bits (0o400).
-        owner: its uid as the pod sees it.
-        private_key: it holds one.
-        authority_key: the private key in it is that of an authority's certificate.
-        key: fingerprint of the public half of that private key (as `Certificate.key`), "" for none.
+        mode: permission bits, such as 0o400.
+        owner: UID inside the pod.
+        private_key: whether the file contains a private key.
+        is_ca_key: whether that key belongs to a CA certificate.
+        key: the `Certificate.key` that matches the private key, or "".
     """
 
     region: str
@@ -88,8 +85,8 @@ class MountedFile:
     key: str = ""
 
 
-class Door(str, Enum):
-    """Which of the database's ports."""
+class DatabaseDoor(str, Enum):
+    """A listening port of the database."""
 
     SQL = "sql"
     CONSOLE = "console"
@@ -97,24 +94,22 @@ class Door(str, Enum):
 
 @dataclass(frozen=True)
 class Presented:
-    """What a server showed in a TLS handshake with a client in another place.
+    """The result of a TLS handshake with a database pod from another region.
 
     Attributes:
-        source: region of the client.
-        region: of the server's pod.
-        pod: the server's.
-        name: the name that the client asked for and verified.
-        chain: as it was presented, the server's own first; empty when there was no handshake.
-        verified: the client believed it, with the planned authority and that name; None when nobody answered. The name
-            may be that of another region's pod: then nobody may believe it.
-        version: of TLS ("TLSv1.3").
-        detail: why it was not believed, or why nobody answered.
+        source: the client's region.
+        region: the pod's region.
+        name: the hostname that the client verified. If it belongs to another region's pod, verification must fail.
+        chain: the presented certificates, leaf first.
+        verified: whether the chain is valid for `name` under the planned CA; None if the TCP connection failed.
+        version: such as "TLSv1.3".
+        detail: the verification or connection error.
     """
 
     source: str
     region: str
     pod: str
-    door: Door
+    door: DatabaseDoor
     name: str
     chain: tuple[Certificate, ...]
     verified: bool | None
@@ -123,41 +118,40 @@ class Presented:
 
 
 class Attempt(str, Enum):
-    """An attempt to get in that must be turned down, and the one that must not be."""
+    """The credentials of a login attempt. All but AUTHORIZED must be rejected."""
 
-    RIGHTFUL = "rightful"
-    """With the planned client certificate: the control, without which a refusal proves nothing."""
+    AUTHORIZED = "authorized"
+    """The credentials of `database.access`: the positive control."""
 
     PLAINTEXT = "plaintext"
-    """Without TLS."""
 
     WITHOUT_CREDENTIALS = "without-credentials"
     """TLS, but neither certificate nor password."""
 
     FOREIGN_CERTIFICATE = "foreign-certificate"
-    """A client certificate of the right name, signed by another authority."""
+    """A client certificate with the correct common name, signed by an untrusted CA."""
 
-    PUBLISHED_PASSWORD = "published-password"  # noqa: S105 - a kind of attempt
-    """A demonstration user with the password that guides print."""
+    PUBLISHED_PASSWORD = "published-password"  # noqa: S105 - not a password
+    """A demo user with the password from public tutorials."""
 
     FOREIGN_NODE = "foreign-node"
-    """A node's certificate of another authority, at the port by which nodes speak to each other."""
+    """A node certificate signed by an untrusted CA, used for inter-node RPC or replication."""
 
 
 @dataclass(frozen=True)
 class Login:
-    """An attempt at a database pod's port.
+    """The result of a login attempt at a database pod from the region `source`.
 
     Attributes:
-        user: whose name was used, "" where none is.
-        accepted: None when it could not be tried.
-        detail: the server's words; for PLAINTEXT at the console, the status it answered.
+        user: "" for HTTP requests.
+        accepted: None if the attempt failed for a reason unrelated to authentication.
+        detail: the server's message or HTTP status line.
     """
 
     source: str
     region: str
     pod: str
-    door: Door
+    door: DatabaseDoor
     attempt: Attempt
     user: str
     accepted: bool | None
@@ -166,11 +160,11 @@ class Login:
 
 @dataclass(frozen=True)
 class Tls:
-    """Certificates and keys, and who is let in.
+    """The fact family "tls".
 
     Attributes:
-        at: when it was looked at: validity is judged by this, so that a recording is judged as it was.
-        authorities: whom clients are to believe, as the environment names them.
+        at: the time of observation. Validity is judged against it, so that a replay gives the same verdict.
+        trusted_cas: the planned CA certificates.
     """
 
     at: datetime

@@ -1,4 +1,4 @@
-"""What Kubernetes holds of the database: its workloads, volumes, budgets and bindings."""
+"""Facts about the database's Kubernetes objects: StatefulSets, pods, volumes, disruption budgets and role bindings."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from analysis.facts.gap import Gap
 
 @dataclass(frozen=True)
 class StatefulSet:
-    """The StatefulSet that the database runs as.
+    """The database's StatefulSet in one region.
 
     Attributes:
-        wanted: pods that it is to have.
-        ready: pods that are Ready.
-        image: of its database container.
-        command: command and arguments of that container, as one list of words; a shell script is one word.
-        service: name of its headless Service.
-        grace: time that its pods have to end (s).
-        storage: what each volume claim of its asks for, by claim name (bytes).
-        mounts: volume name and mount path, in the database container.
-        variables: literal environment variables that the join list refers to. No others are kept: they may be secret.
+        replicas: `spec.replicas`.
+        ready: `status.readyReplicas`.
+        image: the database container's image.
+        command: that container's `command` and `args`; a shell script is one element.
+        service: the headless Service.
+        grace: `terminationGracePeriodSeconds`.
+        storage: (name, requested bytes) of each volume claim template.
+        mounts: (volume name, mount path) in the database container.
+        variables: literal environment variables that the join list refers to. Others are omitted: they may be secret.
     """
 
     region: str
@@ -39,12 +39,14 @@ class StatefulSet:
 
 @dataclass(frozen=True)
 class DatabasePod:
-    """A pod of the database. `cpu` is what it requests in thousandths of a processor, `memory` in bytes; None for none.
+    """A database pod.
 
     Attributes:
-        uid: of the pod object: another one means that the pod was made anew.
-        started: when its database container began to run (RFC 3339), "" when it does not run.
-        restarts: of its database container.
+        uid: changes when the pod is recreated.
+        restarts: the database container's restart count.
+        started: that container's start time (RFC 3339); "" if it is not running.
+        cpu: the pod's request in millicores, if any.
+        memory: the pod's request in bytes, if any.
     """
 
     region: str
@@ -63,7 +65,7 @@ class DatabasePod:
 
 @dataclass(frozen=True)
 class VolumeClaim:
-    """A PersistentVolumeClaim of a database pod. `size` is what is bound (bytes), None when nothing is."""
+    """A PersistentVolumeClaim of a database pod. Sizes are in bytes; `size` is None until the claim is bound."""
 
     region: str
     namespace: str
@@ -88,9 +90,9 @@ class DisruptionBudget:
     """A PodDisruptionBudget in the database's namespace.
 
     Attributes:
-        max_unavailable: as it is written ("1", "10%"), "" when it says none.
-        min_available: likewise.
-        covers: names of the database pods that its selector picks.
+        max_unavailable: as written ("1", "10%"); "" if unset.
+        min_available: in the same format.
+        covers: the database pods that its selector matches.
     """
 
     region: str
@@ -103,7 +105,7 @@ class DisruptionBudget:
 
 @dataclass(frozen=True)
 class Subject:
-    """Whom a binding gives rights: kind, namespace ("" for users and groups) and name."""
+    """A subject of a role binding. `namespace` is "" for users and groups."""
 
     kind: str
     namespace: str
@@ -123,14 +125,7 @@ class Binding:
 
 @dataclass(frozen=True)
 class NodeRoom:
-    """What a node can give to pods, and what pods other than the database's already ask of it.
-
-    Attributes:
-        cpu: allocatable, in thousandths of a processor.
-        memory: allocatable, in bytes.
-        cpu_taken: requested by pods other than the database's.
-        memory_taken: likewise.
-    """
+    """A node's allocatable CPU (millicores) and memory (bytes), and the total requests of its non-database pods."""
 
     region: str
     node: str
@@ -142,11 +137,11 @@ class NodeRoom:
 
 @dataclass(frozen=True)
 class Workloads:
-    """Everything about the database that the clusters' APIs tell.
+    """The fact family "workloads".
 
     Attributes:
-        namespaces: (region, namespace) of every namespace of every cluster that bears the name of a database namespace.
-        service_accounts: (region, name) of the account that the database's pods run as.
+        namespaces: (region, name) of every existing namespace that is named like any region's database namespace.
+        service_accounts: (region, name) of the ServiceAccount of the database pods.
     """
 
     stateful_sets: tuple[StatefulSet, ...] = ()
@@ -155,7 +150,7 @@ class Workloads:
     storage_classes: tuple[StorageClass, ...] = ()
     budgets: tuple[DisruptionBudget, ...] = ()
     bindings: tuple[Binding, ...] = ()
-    rooms: tuple[NodeRoom, ...] = ()
+    capacities: tuple[NodeRoom, ...] = ()
     namespaces: tuple[tuple[str, str], ...] = ()
     service_accounts: tuple[tuple[str, str], ...] = ()
     gaps: tuple[Gap, ...] = ()

@@ -1,4 +1,4 @@
-"""DB-FORM: does every region's StatefulSet tell its nodes whom to join?"""
+"""Parse the `cockroach start` command of each StatefulSet and verify its --join list (DB-FORM-007)."""
 
 from __future__ import annotations
 
@@ -30,23 +30,23 @@ _REFERENCE = re.compile(r"\$\((\w+)\)|\$\{(\w+)\}|\$(\w+)")
 """A variable as Kubernetes expands it (group 1), or as a shell does."""
 
 SUFFIXES = (".svc.cluster.local", ".svc")
-"""What a name may have besides; the search list of pods adds it where it is missing."""
+"""Optional in a join address, because a pod's DNS search list supplies them."""
 
 
 @dataclass(frozen=True)
 class Start:
-    """How a node is started.
+    """A parsed `cockroach start` command.
 
     Attributes:
-        verb: "start", which joins others, or "start-single-node".
-        flags: with their values, "" for none; a flag may occur several times.
+        verb: "start" or "start-single-node".
+        flags: (name, value or "") in command order; a flag may repeat.
     """
 
     verb: str
     flags: tuple[tuple[str, str], ...]
 
     def values(self, flag: str) -> list[str]:
-        """What is said for that flag."""
+        """Return the value of every occurrence of a flag."""
         return [value for name, value in self.flags if name == flag]
 
     @property
@@ -56,16 +56,16 @@ class Start:
 
 
 def read_start(words: Sequence[str]) -> Start | None:
-    """How a container's command starts a node; None when it starts none.
+    """Find and parse the start command in a container's command line; return None if there is none.
 
     Raises:
-        ValueError: its script cannot be read.
+        ValueError: the shell script is malformed.
     """
     for command in commands(words):
-        for place, word in enumerate(command[:-1]):
-            if word.rpartition("/")[2].removesuffix(".sh") == PROGRAM and command[place + 1] in STARTS:
-                return Start(command[place + 1], tuple(_flags(command[place + 2 :])))
-        if command and command[0] in STARTS:  # the image's own entry point is the program
+        for index, word in enumerate(command[:-1]):
+            if word.rpartition("/")[2].removesuffix(".sh") == PROGRAM and command[index + 1] in STARTS:
+                return Start(command[index + 1], tuple(_flags(command[index + 2 :])))
+        if command and command[0] in STARTS:  # the image's entrypoint runs cockroach
             return Start(command[0], tuple(_flags(command[1:])))
     return None
 
@@ -73,29 +73,32 @@ def read_start(words: Sequence[str]) -> Start | None:
 def expand(text: str, variables: Mapping[str, str], *, shell: bool) -> str:
     """Substitute $(NAME), and with a shell $NAME and ${NAME} too. Unknown variables stay as they are written."""
     return _REFERENCE.sub(
-        lambda use: variables.get("".join(use.groups("")), use[0]) if shell or use[1] else use[0], text
+        lambda reference: (
+            variables.get("".join(reference.groups("")), reference[0]) if shell or reference[1] else reference[0]
+        ),
+        text,
     )
 
 
 def join_variables(command: Sequence[str], environment: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    """The variables that a command's join list refers to, but for those that its script assigns itself."""
+    """Return the environment variables that the join list refers to, except those that the script reassigns."""
     start = _readable_start(command)
-    used = {"".join(use) for use in _REFERENCE.findall(",".join(start.joined))} if start else set()
+    used = {"".join(reference) for reference in _REFERENCE.findall(",".join(start.joined))} if start else set()
     assigned = set(re.findall(r"(\w+)\+?=", " ".join(command)))
     return tuple((name, value) for name, value in environment.items() if name in used - assigned)
 
 
-def store_volumes(found: StatefulSet) -> set[str]:
-    """Names of the volumes that hold the node's stores (--store); empty unless that is known for all stores."""
-    start = _readable_start(found.command)
+def store_volumes(stateful_set: StatefulSet) -> set[str]:
+    """Return the names of the volumes that hold the node's stores (--store); empty unless all are known."""
+    start = _readable_start(stateful_set.command)
     volumes = set()
     for store in start.values(STORE) or [DEFAULT_STORE] if start else ():
         fields = (field.removeprefix("path=") for field in store.split(","))
         path = WORKING_DIRECTORY / next((field for field in fields if "=" not in field), "/")
-        holders = [(len(mount), name) for name, mount in found.mounts if path.is_relative_to(mount)]
-        if not holders:
+        mounts = [(len(mount), name) for name, mount in stateful_set.mounts if path.is_relative_to(mount)]
+        if not mounts:
             return set()
-        volumes.add(max(holders)[1])
+        volumes.add(max(mounts)[1])
     return volumes
 
 
@@ -106,12 +109,11 @@ def _readable_start(command: Sequence[str]) -> Start | None:
         return None
 
 
-def _expanded_start(found: StatefulSet) -> Start | None:
-    """As `read_start`, with the variables of the join list substituted."""
-    start = read_start(found.command)
+def _expanded_start(stateful_set: StatefulSet) -> Start | None:
+    start = read_start(stateful_set.command)
     if start is None:
         return None
-    variables, shell = dict(found.variables), commands(found.command) != [list(found.command)]
+    variables, shell = dict(stateful_set.variables), commands(stateful_set.command) != [list(stateful_set.command)]
     return replace(start, flags=tuple((name, expand(value, variables, shell=shell)) for name, value in start.flags))
 
 
@@ -127,67 +129,66 @@ def _flags(words: Sequence[str]) -> list[tuple[str, str]]:
 
 
 def judge_join_lists(plan: Plan, workloads: Workloads, database: Database) -> Verdict:
-    """DB-FORM-007: the join list of every region names planned nodes only, and several of each region."""
+    """DB-FORM-007: verify that every join list has only planned nodes and covers all regions."""
     names = {member.name.removesuffix(SUFFIXES[0]): member for member in planned_members(plan)}
     expected = f"every join list names planned nodes only, and at least {_joins_needed(plan)} of each region"
     if is_stand_in(database):
-        return not_applicable(expected, lacking("join list: its members find each other in etcd"))
+        return not_applicable(expected, lacking("join list: its members use etcd for discovery"))
     violations: list[Finding] = []
     gaps = gap_findings(workloads.gaps, "stateful_sets")
-    for found in workloads.stateful_sets:
-        subject = f"{found.region}: StatefulSet {found.name}"
+    for stateful_set in workloads.stateful_sets:
+        subject = f"{stateful_set.region}: StatefulSet {stateful_set.name}"
         try:
-            start = _expanded_start(found)
+            start = _expanded_start(stateful_set)
         except ValueError as error:
-            gaps.append(Finding(subject, "a command that can be read", str(error)))
+            gaps.append(Finding(subject, "a valid shell command", str(error)))
             continue
         if start is None:
-            gaps.append(Finding(subject, f"a command with `{PROGRAM} start`", _shortened(found)))
-        elif made := [entry for entry in start.joined if "$" in entry]:
-            gaps.append(Finding(subject, "a join list that names its nodes", f"{made[0]} is made when the pod starts"))
+            gaps.append(Finding(subject, f"a command with `{PROGRAM} start`", _shortened(stateful_set)))
+        elif unresolved := [entry for entry in start.joined if "$" in entry]:
+            gaps.append(Finding(subject, "a static join list", f"{unresolved[0]} is expanded when the pod starts"))
         else:
-            violations += _findings(plan, found, start, names)
+            violations += _findings(plan, stateful_set, start, names)
     return conclude(
         expected=expected,
         examined=len(workloads.stateful_sets),
-        what="StatefulSets",
+        what="join lists",
         violations=violations,
-        gaps=gaps or untold(plan, (found.region for found in workloads.stateful_sets), "its StatefulSet"),
+        gaps=gaps or untold(plan, (stateful_set.region for stateful_set in workloads.stateful_sets), "its StatefulSet"),
         remedy=file_first(
             "database.replicas, database.namespaces and database.service",
-            f"write --join {','.join(names)} in every region",
+            f"set --join {','.join(names)} in every region",
         ),
     )
 
 
-def _findings(plan: Plan, found: StatefulSet, start: Start, names: Mapping[str, Member]) -> list[Finding]:
-    """What is wrong with one join list: regions with too few entries, and entries that are no planned node."""
-    subject = f"{found.region}: StatefulSet {found.name}"
+def _findings(plan: Plan, stateful_set: StatefulSet, start: Start, names: Mapping[str, Member]) -> list[Finding]:
+    subject = f"{stateful_set.region}: StatefulSet {stateful_set.name}"
     if start.verb != "start":
-        observed = f"`{PROGRAM} {start.verb}`, which joins nobody"
+        observed = f"`{PROGRAM} {start.verb}`, which joins no cluster"
         return [Finding(subject, f"`{PROGRAM} start --join ...`", observed)]
     if not start.joined:
-        return [Finding(subject, "a join list", "it has none", "each pod waits to be initialised on its own")]
+        return [Finding(subject, "a join list", "no --join flag", "each pod waits to be initialised separately")]
     port = str(database_of(plan).sql_port)
-    given: set[str] = set()
-    wrong: list[str] = []
+    hosts: set[str] = set()
+    errors: list[str] = []
     for entry in start.joined:
-        host, _, told_port = entry.partition(":")
+        host, _, entry_port = entry.partition(":")
         name = next((host.removesuffix(suffix) for suffix in SUFFIXES if host.endswith(suffix)), host)
-        if f"{host}.{found.namespace}" in names:  # the search list completes names of the own namespace
-            name = f"{host}.{found.namespace}"
-        given.add(name)
+        if f"{host}.{stateful_set.namespace}" in names:  # the DNS search list appends the pod's namespace
+            name = f"{host}.{stateful_set.namespace}"
+        hosts.add(name)
         if name not in names:
-            wrong.append(f"{entry} is no node of the plan{did_you_mean(name, names)}")
-        elif told_port not in ("", port):
-            wrong.append(f"{entry} has another port than {port}")
-    needed, listed_of = _joins_needed(plan), Counter(names[name].region for name in given & names.keys())
-    missing = [name for name, member in names.items() if name not in given and listed_of[member.region] < needed]
+            errors.append(f"{entry} is not a planned node{did_you_mean(name, names)}")
+        elif entry_port not in ("", port):
+            errors.append(f"{entry} does not use port {port}")
+    needed, per_region = _joins_needed(plan), Counter(names[name].region for name in hosts & names.keys())
+    missing = [name for name, member in names.items() if name not in hosts and per_region[member.region] < needed]
     findings = (
-        [Finding(subject, "names of planned nodes only", "; ".join(wrong), "a name is misspelt")] if wrong else []
+        [Finding(subject, "names of planned nodes only", "; ".join(errors), "a name is misspelt")] if errors else []
     )
     if missing:
-        cause = "those names are misspelt" if wrong else "the list was not extended with the regions"
+        cause = "those names are misspelt" if errors else "the list was not updated when regions were added"
         findings.append(
             Finding(subject, f"{count(needed, 'node')} of each region in --join", f"{listed(missing)} missing", cause)
         )
@@ -198,6 +199,6 @@ def _joins_needed(plan: Plan) -> int:
     return min(JOINS_PER_REGION, database_of(plan).replicas)
 
 
-def _shortened(found: StatefulSet) -> str:
-    text = " ".join(found.command) or f"none (image {found.image})"
+def _shortened(stateful_set: StatefulSet) -> str:
+    text = " ".join(stateful_set.command) or f"none (image {stateful_set.image})"
     return text if len(text) < 80 else f"{text[:77]}..."

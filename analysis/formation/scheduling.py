@@ -1,4 +1,4 @@
-"""DB-FORM: has Kubernetes started all pods of the database, each in a place of its own, with the volume it needs?"""
+"""Verify the database pods' readiness, anti-affinity, volumes, node capacity and disruption budgets (DB-FORM)."""
 
 from __future__ import annotations
 
@@ -21,51 +21,51 @@ GIB = 1 << 30
 
 
 def judge_pods_ready(plan: Plan, workloads: Workloads) -> Verdict:
-    """DB-FORM-004: the StatefulSet of every region has all planned pods, and they are Ready."""
+    """DB-FORM-004: verify that every StatefulSet has the planned number of Ready pods."""
     replicas = database_of(plan).replicas
-    found = {stateful_set.region: stateful_set for stateful_set in workloads.stateful_sets}
+    stateful_sets = {stateful_set.region: stateful_set for stateful_set in workloads.stateful_sets}
     gaps = gap_findings(workloads.gaps, "stateful_sets")
-    unseen = {gap.region for gap in workloads.gaps if gap.concerns("stateful_sets")}
+    unobserved = {gap.region for gap in workloads.gaps if gap.concerns("stateful_sets")}
     pods = _by_region(workloads.pods)
     violations = []
     for region in plan.regions:
-        stateful_set = found.get(region.name)
+        stateful_set = stateful_sets.get(region.name)
         if stateful_set is None:
-            if region.name not in unseen:
+            if region.name not in unobserved:
                 name = f"{database_of(plan).namespace(region.name)}/{database_of(plan).service}"
-                violations.append(Finding(f"{region.name}: StatefulSet {name}", f"{replicas} pods", "it is not there"))
+                violations.append(Finding(f"{region.name}: StatefulSet {name}", f"{replicas} pods", "not found"))
         elif (stateful_set.ready, stateful_set.wanted) != (replicas, replicas):
             waiting = [f"{pod.name} is {pod.phase}" for pod in pods[region.name] if not pod.ready]
-            told = f"{stateful_set.ready} of {stateful_set.wanted} Ready"
+            observed = f"{stateful_set.ready} of {stateful_set.wanted} Ready"
             violations.append(
                 Finding(
                     f"{region.name}: StatefulSet {stateful_set.name}",
                     f"{replicas} of {replicas} pods Ready",
-                    f"{told}; {listed(waiting)}" if waiting else told,
-                    "it was scaled" if stateful_set.wanted != replicas else None,
+                    f"{observed}; {listed(waiting)}" if waiting else observed,
+                    "the StatefulSet was scaled" if stateful_set.wanted != replicas else None,
                 )
             )
     return conclude(
         expected=f"every region's StatefulSet has {replicas} of {replicas} pods Ready",
-        examined=len(found),
+        examined=len(stateful_sets),
         what="StatefulSets",
+        measured=f"{replicas}/{replicas} pods Ready per region",
         violations=violations,
         gaps=gaps,
-        remedy="kubectl describe pod, and the log of its database container",
     )
 
 
 def judge_pods_apart(plan: Plan, workloads: Workloads) -> Verdict:
-    """DB-FORM-015: no two pods of the database are on the same node."""
-    places: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
+    """DB-FORM-015: verify that no two database pods share a node."""
+    pods_by_node: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
     for pod in workloads.pods:
         if pod.node:
-            places[pod.region, pod.node].append(pod.name)
-    nodes = Counter(room.region for room in workloads.rooms)
+            pods_by_node[pod.region, pod.node].append(pod.name)
+    nodes = Counter(capacity.region for capacity in workloads.capacities)
     return conclude(
-        expected="every database pod is on a node of its own",
-        examined=sum(map(len, places.values())),
-        what="pods",
+        expected="no two database pods share a node",
+        examined=sum(map(len, pods_by_node.values())),
+        what="scheduled database pods",
         violations=[
             Finding(
                 f"{region}: node {node}",
@@ -73,26 +73,25 @@ def judge_pods_apart(plan: Plan, workloads: Workloads) -> Verdict:
                 listed(names),
                 "there are fewer nodes than pods" if 0 < nodes[region] < database_of(plan).replicas else None,
             )
-            for (region, node), names in places.items()
+            for (region, node), names in pods_by_node.items()
             if len(names) > 1
         ],
         gaps=gap_findings(workloads.gaps, "pods") or untold(plan, (pod.region for pod in workloads.pods), "its pods"),
-        remedy="add a pod anti-affinity on kubernetes.io/hostname, and enough nodes",
     )
 
 
 def judge_volumes(plan: Plan, workloads: Workloads) -> Verdict:
-    """DB-FORM-016: clusters have a default StorageClass, and every database pod a bound volume of the planned size."""
+    """DB-FORM-016: verify the default StorageClass and every database pod's volume claims."""
     planned = database_of(plan).storage
     gaps = gap_findings(workloads.gaps, "claims", "storage_classes")
-    unseen = {(gap.region, part) for gap in workloads.gaps for part in gap.parts or ("claims", "storage_classes")}
+    unobserved = {(gap.region, part) for gap in workloads.gaps for part in gap.parts or ("claims", "storage_classes")}
     violations: list[Finding] = []
     warnings: list[str] = []
     for region in plan.regions:
-        defaults = [each.name for each in workloads.storage_classes if each.region == region.name and each.default]
-        if not defaults and (region.name, "storage_classes") not in unseen:
-            names = [each.name for each in workloads.storage_classes if each.region == region.name]
-            observed = f"none of {listed(names)} is" if names else "there is no StorageClass"
+        defaults = [sc.name for sc in workloads.storage_classes if sc.region == region.name and sc.default]
+        if not defaults and (region.name, "storage_classes") not in unobserved:
+            names = [sc.name for sc in workloads.storage_classes if sc.region == region.name]
+            observed = f"no default among StorageClasses {listed(names)}" if names else "there is no StorageClass"
             violations.append(Finding(f"cluster {region.name}", "a default StorageClass", observed))
         if len(defaults) > 1:
             warnings.append(f"cluster {region.name} has {len(defaults)} default StorageClasses: {listed(defaults)}")
@@ -101,26 +100,27 @@ def judge_volumes(plan: Plan, workloads: Workloads) -> Verdict:
         for member in planned_members(plan):
             if claim.region == member.region and claim.name.endswith(f"-{member.pod}"):
                 claims[member.region, member.pod].append(claim)
-    volumes = {found.region: store_volumes(found) for found in workloads.stateful_sets}
+    volumes = {stateful_set.region: store_volumes(stateful_set) for stateful_set in workloads.stateful_sets}
     for member in planned_members(plan):
-        own, named = claims[member.region, member.pod], volumes.get(member.region)
-        stores = [claim for claim in own if not named or claim.name.removesuffix(f"-{member.pod}") in named]
-        if not stores and (member.region, "claims") not in unseen:
+        pod_claims, store_names = claims[member.region, member.pod], volumes.get(member.region)
+        stores = [
+            claim for claim in pod_claims if not store_names or claim.name.removesuffix(f"-{member.pod}") in store_names
+        ]
+        if not stores and (member.region, "claims") not in unobserved:
             violations.append(
-                Finding(str(member), "a volume for its store", "it has no claim", "its data ends with it")
+                Finding(str(member), "a volume for its store", "no PersistentVolumeClaim", "the store is ephemeral")
             )
         violations += _claim_findings(stores, planned)
-        violations += _claim_findings((claim for claim in own if claim not in stores), None)
+        violations += _claim_findings((claim for claim in pod_claims if claim not in stores), None)
     return conclude(
         expected="a default StorageClass, and a bound volume"
         + (f" of {_gib(planned)}" if planned else "")
         + " for every database pod",
         examined=len(workloads.storage_classes) and len(workloads.claims),
-        what="volume claims",
+        what="PersistentVolumeClaims",
         violations=violations,
         gaps=gaps,
         warnings=warnings,
-        remedy="kubectl describe pvc; the StorageClass's provisioner says why it makes no volume",
     )
 
 
@@ -129,7 +129,7 @@ def _claim_findings(claims: Iterable[VolumeClaim], planned: int | None) -> list[
     for claim in claims:
         subject = f"{claim.region}: volume claim {claim.name}"
         if claim.phase != BOUND:
-            cause = "there is no default StorageClass" if not claim.storage_class else "nothing provides its volume"
+            cause = "there is no default StorageClass" if not claim.storage_class else "no volume was provisioned"
             findings.append(Finding(subject, "to be Bound", claim.phase, cause))
         elif planned and (claim.wanted != planned or (claim.size is not None and claim.size < planned)):
             size = _gib(claim.size if claim.wanted == planned else claim.wanted)
@@ -138,103 +138,104 @@ def _claim_findings(claims: Iterable[VolumeClaim], planned: int | None) -> list[
 
 
 def judge_room(plan: Plan, workloads: Workloads) -> Verdict:
-    """DB-FORM-017: the nodes of every region have room for all its pods, with what they request."""
+    """DB-FORM-017: verify that every region has allocatable capacity for its database pods."""
     database, replicas = database_of(plan), database_of(plan).replicas
-    pods, rooms = _by_region(workloads.pods), _by_region(workloads.rooms)
+    pods, capacities = _by_region(workloads.pods), _by_region(workloads.capacities)
     violations: list[Finding] = []
     warnings: list[str] = []
     for region in plan.regions:
-        own = pods[region.name]
-        cpu = max((pod.cpu for pod in own if pod.cpu is not None), default=database.cpu)
-        memory = max((pod.memory for pod in own if pod.memory is not None), default=database.memory)
-        if own and not cpu and not memory:
-            warnings.append(f"the database pods of {region.name} request nothing, so that any node is taken for enough")
-        if not rooms[region.name]:
+        region_pods = pods[region.name]
+        cpu = max((pod.cpu for pod in region_pods if pod.cpu is not None), default=database.cpu)
+        memory = max((pod.memory for pod in region_pods if pod.memory is not None), default=database.memory)
+        if region_pods and not cpu and not memory:
+            warnings.append(f"the database pods of {region.name} have no resource requests, so they fit on any node")
+        if not capacities[region.name]:
             continue
-        fitting = _places(rooms[region.name], cpu or 0, memory or 0, limit=replicas)
+        fitting = _places(capacities[region.name], cpu or 0, memory or 0, limit=replicas)
         if fitting < replicas:
-            empty = [replace(room, cpu_taken=0, memory_taken=0) for room in rooms[region.name]]
-            small = _places(empty, cpu or 0, memory or 0, limit=replicas) < replicas
+            empty = [replace(capacity, cpu_taken=0, memory_taken=0) for capacity in capacities[region.name]]
+            undersized = _places(empty, cpu or 0, memory or 0, limit=replicas) < replicas
             best = max(
-                rooms[region.name], key=lambda room: (room.cpu - room.cpu_taken, room.memory - room.memory_taken)
+                capacities[region.name],
+                key=lambda capacity: (capacity.cpu - capacity.cpu_taken, capacity.memory - capacity.memory_taken),
             )
             free = _amounts(best.cpu - best.cpu_taken, best.memory - best.memory_taken)
             violations.append(
                 Finding(
                     f"nodes of {region.name}",
-                    f"room for {count(replicas, 'pod')} of {_amounts(cpu, memory)}",
-                    f"room for {fitting}; {best.node} has {free} left",
-                    "the machines are smaller than what is requested" if small else "other pods have taken it",
+                    f"capacity for {count(replicas, 'pod')} of {_amounts(cpu, memory)}",
+                    f"capacity for {count(fitting, 'pod')}; {best.node} has {free} left",
+                    "the nodes are too small for the requests"
+                    if undersized
+                    else "other pods have reserved the capacity",
                 )
             )
-    gaps = gap_findings(workloads.gaps, "pods", "rooms")
+    gaps = gap_findings(workloads.gaps, "pods", "capacities")
     return conclude(
-        expected="the nodes have room for what the database pods request",
-        examined=len(workloads.rooms),
-        what="nodes",
+        expected="the nodes have allocatable capacity for the database pods' requests",
+        examined=len(workloads.capacities),
+        what="eligible nodes",
         violations=violations,
-        gaps=gaps or untold(plan, (room.region for room in workloads.rooms), "what its nodes can give"),
+        gaps=gaps or untold(plan, (capacity.region for capacity in workloads.capacities), "node capacity"),
         warnings=warnings,
-        remedy="take larger machines, or request less in the StatefulSet",
     )
 
 
-def _places(rooms: Iterable[NodeRoom], cpu: int, memory: int, *, limit: int) -> int:
-    """How many pods of that size the nodes have room for beside what others took; of one node, at most `limit`."""
-    places = 0
-    for room in rooms:
-        shares = ((room.cpu - room.cpu_taken, cpu), (room.memory - room.memory_taken, memory))
-        places += max(0, min([limit, *(free // asked for free, asked in shares if asked)]))
-    return places
+def _places(capacities: Iterable[NodeRoom], cpu: int, memory: int, *, limit: int) -> int:
+    """Count the pods of this size that fit in the unreserved capacity, at most `limit` per node."""
+    total = 0
+    for capacity in capacities:
+        resources = ((capacity.cpu - capacity.cpu_taken, cpu), (capacity.memory - capacity.memory_taken, memory))
+        total += max(0, min([limit, *(free // request for free, request in resources if request)]))
+    return total
 
 
 def judge_disruption_budget(plan: Plan, workloads: Workloads) -> Verdict:
-    """DB-FORM-020: in every region a disruption budget lets one pod of the database go at a time, and no more."""
+    """DB-FORM-020: verify that a PodDisruptionBudget limits evictions to one database pod per region."""
     pods = _by_region(workloads.pods)
     gaps = gap_findings(workloads.gaps, "budgets", "pods")
-    unseen = {gap.region for gap in workloads.gaps if gap.concerns("budgets", "pods")}
+    unobserved = {gap.region for gap in workloads.gaps if gap.concerns("budgets", "pods")}
     violations: list[Finding] = []
     warnings: list[str] = []
     for region in plan.regions:
-        for pod in pods[region.name] if region.name not in unseen else ():
-            own = [each for each in workloads.budgets if each.region == region.name and pod.name in each.covers]
+        for pod in pods[region.name] if region.name not in unobserved else ():
+            budgets = [pdb for pdb in workloads.budgets if pdb.region == region.name and pod.name in pdb.covers]
             subject = f"{region.name}/{pod.name}"
-            if not own:
-                observed = "no budget covers it"
+            if not budgets:
+                observed = "no PodDisruptionBudget selects it"
                 violations.append(Finding(subject, "a disruption budget with maxUnavailable 1", observed))
-            elif len(own) > 1:
-                cause = "Kubernetes evicts no pod that has two"
-                violations.append(Finding(subject, "one disruption budget", listed(each.name for each in own), cause))
+            elif len(budgets) > 1:
+                cause = "the Eviction API rejects pods that have more than one budget"
+                violations.append(Finding(subject, "one disruption budget", listed(pdb.name for pdb in budgets), cause))
     for budget in workloads.budgets:
         allowed = allowed_disruptions(budget)
         subject = f"{budget.region}: budget {budget.name}"
         if budget.covers and allowed > 1:
             violations.append(
-                Finding(subject, "at most 1 pod to go at a time", f"lets {allowed} go ({_limits(budget)})")
+                Finding(subject, "at most 1 disruption allowed", f"allows {allowed} disruptions ({_limits(budget)})")
             )
         elif budget.covers and allowed < 1:
-            warnings.append(f"{subject} lets no pod go ({_limits(budget)}): nodes cannot be drained")
+            warnings.append(f"{subject} allows no disruption ({_limits(budget)}): nodes cannot be drained")
     return conclude(
-        expected="a disruption budget lets at most one database pod of a region go at a time",
+        expected="a PodDisruptionBudget allows at most one database pod per region to be evicted at a time",
         examined=len(workloads.pods),
-        what="pods",
+        what="database pods",
         violations=violations,
         gaps=gaps or untold(plan, (pod.region for pod in workloads.pods), "its pods"),
         warnings=warnings,
-        remedy="apply a PodDisruptionBudget (policy/v1) with maxUnavailable: 1 that selects the database's pods",
     )
 
 
 def allowed_disruptions(budget: DisruptionBudget) -> int:
-    """How many of the pods that it covers may go at a time, all being healthy; percentages are rounded up."""
+    """Return how many selected pods may be evicted at once if all are healthy. Percentages round up."""
     covered = len(budget.covers)
     if budget.max_unavailable:
-        return _amount(budget.max_unavailable, covered)  # as it is meant, however few pods there are today
+        return _amount(budget.max_unavailable, covered)  # not capped at the current number of pods
     return max(0, covered - _amount(budget.min_available, covered)) if budget.min_available else covered
 
 
-def _amount(text: str, of: int) -> int:
-    return ceil(of * int(text[:-1]) / 100) if text.endswith("%") else int(text)
+def _amount(text: str, total: int) -> int:
+    return ceil(total * int(text[:-1]) / 100) if text.endswith("%") else int(text)
 
 
 def _limits(budget: DisruptionBudget) -> str:
@@ -263,4 +264,4 @@ def _amounts(cpu: int | None, memory: int | None) -> str:
 
 
 def _gib(size: int | None) -> str:
-    return "nothing" if size is None else f"{size / GIB:g} GiB"
+    return "no size" if size is None else f"{size / GIB:g} GiB"

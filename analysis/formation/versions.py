@@ -1,4 +1,4 @@
-"""DB-FORM: do all nodes run the same, existing version of the database?"""
+"""Verify that all database nodes run the same version from the same pinned image (DB-FORM-009)."""
 
 from __future__ import annotations
 
@@ -14,58 +14,57 @@ from analysis.formation.members import called, current_nodes
 from analysis.parsers.images import image_digest, image_tag
 
 OFFICIAL_IMAGE = "cockroachdb/cockroach"
-"""Its tags of releases all begin with a "v"."""
+"""All its release tags start with "v"."""
 
 
 def judge_versions(plan: Plan, database: Database, workloads: Workloads) -> Verdict:
-    """DB-FORM-009: all nodes run one version, from images whose tags exist and are equal."""
+    """DB-FORM-009: verify node versions and image tags."""
     versions: defaultdict[str, list[DatabaseNode]] = defaultdict(list)
     for node in current_nodes(plan, database):
         if node.version:
             versions[node.version].append(node)
-    most = max(versions, key=lambda version: len(versions[version]), default="")
+    majority = max(versions, key=lambda version: len(versions[version]), default="")
     violations = [
-        Finding(listed(called(plan, node) for node in nodes), f"{most}, as the others", version)
+        Finding(listed(called(plan, node) for node in nodes), f"{majority}, as on the other nodes", version)
         for version, nodes in versions.items()
-        if version != most
+        if version != majority
     ]
     violations += _image_findings(workloads)
-    silent = [node for node in database.nodes if not node.version and node.live is not False]
+    unreported = [node for node in database.nodes if not node.version and node.live is not False]
     gaps = gap_findings(database.gaps, "nodes") + gap_findings(workloads.gaps, "stateful_sets", "pods")
-    gaps += [Finding(called(plan, node), "to tell its version", "it told none") for node in silent]
+    gaps += [Finding(called(plan, node), "a version", "version not reported") for node in unreported]
     return conclude(
         expected="all nodes run the same version, from the same pinned image",
         examined=sum(map(len, versions.values())) and len(workloads.stateful_sets),
         what="StatefulSets",
+        measured=f"version {majority}",
         violations=violations,
         gaps=gaps,
-        remedy="give the image the same tag in every region, spelt as the registry has it",
     )
 
 
 def _image_findings(workloads: Workloads) -> Iterator[Finding]:
-    """What is wrong with images: no tag, one that does not exist, another one than elsewhere."""
-    images = {f"{found.region}: StatefulSet {found.name}": found.image for found in workloads.stateful_sets}
+    images = {f"{sts.region}: StatefulSet {sts.name}": sts.image for sts in workloads.stateful_sets}
     images |= {f"{pod.region}/{pod.name}": pod.image for pod in workloads.pods}
     uses: Counter[str] = Counter(images.values())
-    # A tag that lacks the "v" of the others is never the one that most of them should follow.
-    usual = max(uses, key=lambda image: (_is_spelt_well(image), uses[image]), default="")
-    for image, places in _by_image(images).items():
-        subject = listed(places)
+    # An invalid tag is never the reference, even if it is the most common.
+    reference = max(uses, key=lambda image: (_is_spelt_well(image), uses[image]), default="")
+    for image, users in _by_image(images).items():
+        subject = listed(users)
         if not _is_spelt_well(image):
             tag = image_tag(image)
-            cause = f"{OFFICIAL_IMAGE} has no tag {tag}: those of its releases begin with a v"
+            cause = f"{OFFICIAL_IMAGE} has no tag {tag}: release tags start with v"
             yield Finding(subject, f"image tag v{tag}", image, cause)
         elif image_tag(image) in ("", "latest") and not image_digest(image):
-            yield Finding(subject, "an image of one version", image, "each pull may bring another one")
-        elif image != usual:
-            yield Finding(subject, f"image {usual}, as elsewhere", image)
+            yield Finding(subject, "a pinned image", image, "each pull may fetch a different version")
+        elif image != reference:
+            yield Finding(subject, f"image {reference}, as elsewhere", image)
 
 
 def _by_image(images: dict[str, str]) -> dict[str, list[str]]:
     grouped: defaultdict[str, list[str]] = defaultdict(list)
-    for place, image in images.items():
-        grouped[image].append(place)
+    for user, image in images.items():
+        grouped[image].append(user)
     return grouped
 
 

@@ -1,6 +1,6 @@
-"""Zone configurations of CockroachDB: do they keep data in fewer regions than it is to be spread over?
+"""Find the CockroachDB zone configuration that confines a table's replicas to too few regions.
 
-They say why copies lie as they do. Whether these can lose a region is told by the copies alone.
+This supplies only the cause of a finding. The verdict depends on the actual placement.
 """
 
 from __future__ import annotations
@@ -16,29 +16,27 @@ _COUNTED = re.compile(r'"?\+region=[^:,"}]+"?: ?(\d+)')
 DEFAULT_COPIES = "3"
 
 
-def narrowed_by(owner: str, least: int, zones: Iterable[ZoneConfiguration]) -> str:
-    """Whose zone configuration lets an owner's copies be in fewer regions ("DATABASE shop"); "" when none does.
+def narrowed_by(owner: str, min_regions: int, zones: Iterable[ZoneConfiguration]) -> str:
+    """Return the target ("DATABASE shop") whose configuration allows fewer than `min_regions` regions, or "".
 
-    Args:
-        owner: as in `Placement.owner`: "shop.orders".
-        least: the regions that they are to be spread over.
-        zones: all of them. Each setting counts where it is made nearest: for the table, its database, or by default.
+    `owner` is a `Placement.owner`, such as "shop.orders". A table inherits each unset variable from its database, then
+    from the default range.
     """
     statements = {zone.target: zone.statement for zone in zones}
     database, _, table = owner.partition(".")
     targets = (f"TABLE {database}.public.{table}", f"DATABASE {database}", "RANGE default")
 
-    def nearest(setting: re.Pattern[str], otherwise: str) -> tuple[str, str]:
+    def resolve(setting: re.Pattern[str], default: str) -> tuple[str, str]:
         for target in targets:
-            if found := setting.search(statements.get(target, "")):
-                return found[1], target
-        return otherwise, ""
+            if match := setting.search(statements.get(target, "")):
+                return match[1], target
+        return default, ""
 
-    copies, whose = nearest(_COPIES, DEFAULT_COPIES)
-    if int(copies) < least:
-        return whose
-    places, where = nearest(_PLACES, "")
-    if places.startswith("["):  # it holds for every copy
-        return where if "+region=" in places else ""
-    counts = [int(number) for number in _COUNTED.findall(places)]
-    return where if len(counts) + int(copies) - sum(counts) < least else ""
+    replicas, replicas_target = resolve(_COPIES, DEFAULT_COPIES)
+    if int(replicas) < min_regions:
+        return replicas_target
+    constraints, constraints_target = resolve(_PLACES, "")
+    if constraints.startswith("["):  # list constraints apply to all replicas
+        return constraints_target if "+region=" in constraints else ""
+    counts = [int(number) for number in _COUNTED.findall(constraints)]
+    return constraints_target if len(counts) + int(replicas) - sum(counts) < min_regions else ""

@@ -1,13 +1,13 @@
-"""Names of container images."""
+"""Parse container image references."""
 
 from __future__ import annotations
 
 
 def image_tag(image: str) -> str:
-    """The tag of an image's name, "" when it has none."""
+    """Return the tag of an image reference, or ""."""
     return image.partition("@")[0].rpartition("/")[2].partition(":")[2]
 
 
 def image_digest(image: str) -> str:
-    """The digest that pins an image ("sha256:..."), "" when there is none."""
+    """Return the digest of an image reference ("sha256:..."), or ""."""
     return image.partition("@")[2]

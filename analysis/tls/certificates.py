@@ -1,14 +1,11 @@
-"""SEC-TLS at rest: the certificates and keys in Secrets and in pods, and what is in them.
-
-Keys are told apart by the fingerprints of their public halves; no fact holds more of them.
-"""
+"""Verify the certificates and private keys in the database's Secrets and pods (SEC-TLS)."""
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator
 
-from analysis.core.formatting import file_first, listed, unseen_regions
+from analysis.core.formatting import listed, unseen_regions
 from analysis.core.plan import DatabasePlan, Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Certificate, DatabaseDoor, SecretEntry, Tls
@@ -18,90 +15,87 @@ from analysis.tls.authentication import covers
 
 AUTHORITY_ENTRY = "ca.crt"
 CONSOLE_ENTRY = "ui.crt"
-"""The certificate that CockroachDB shows to browsers, where it has one of its own: its subject is anybody's choice."""
+"""CockroachDB's optional DB Console certificate, which may have any subject."""
 NODE, ROOT = "node", "root"
-"""Common names that the database asks for."""
+"""The common names that CockroachDB requires."""
 
 TLS_PAIR = ("tls.crt", "tls.key")
 """Entries of a Secret of type kubernetes.io/tls, as the Helm chart, the operators and cert-manager write it."""
 
 GROUP_AND_OTHERS = 0o077
 BY_GROUP = 0o440
-"""What Kubernetes makes of 0400 where the pod has an fsGroup."""
+"""The kubelet changes mode 0400 to this if the pod has an fsGroup."""
 
 
 def judge_one_authority(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-003: the Secrets of all regions hold the same authority, and it is the planned one."""
-    planned = {authority.fingerprint for authority in tls.authorities}
+    """SEC-TLS-003: verify that the Secrets of all regions hold exactly the planned CA certificates."""
+    planned = {ca.fingerprint for ca in tls.authorities}
     violations = []
     entries = [entry for entry in _planned_entries(plan, tls) if entry.entry == AUTHORITY_ENTRY]
     for entry in entries:
-        held = {certificate.fingerprint for certificate in entry.certificates}
-        if held != planned:
-            authorities = [f"{c.subject} ({c.fingerprint[:16]})" for c in entry.certificates]
-            wanted = [f"{c.subject} ({c.fingerprint[:16]})" for c in tls.authorities]
-            finding = Finding(_where(entry), listed(wanted), listed(authorities) or "no certificate")
+        fingerprints = {certificate.fingerprint for certificate in entry.certificates}
+        if fingerprints != planned:
+            observed = [f"{c.subject} ({c.fingerprint[:16]})" for c in entry.certificates]
+            expected = [f"{c.subject} ({c.fingerprint[:16]})" for c in tls.authorities]
+            finding = Finding(_where(entry), listed(expected), listed(observed) or "no certificate")
             violations.append(finding)
     return conclude(
-        expected="all regions trust the same authority",
+        expected="all regions trust exactly the planned CA certificates",
         examined=len(entries),
-        what="certificates of the authority in Secrets",
+        what="CA bundles in Secrets",
         violations=violations,
-        gaps=[*_secret_gaps(tls), *unseen_regions(plan, {entry.region for entry in entries}, f"{AUTHORITY_ENTRY}")],
-        remedy=file_first(
-            "database.node_secret",
-            "sign the nodes of all regions by one authority; while it is exchanged, let all trust both",
-        ),
+        gaps=[*_secret_gaps(tls), *unseen_regions(plan, {entry.region for entry in entries}, AUTHORITY_ENTRY)],
     )
 
 
 def judge_planned_names(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-004: a region's node certificate has the eight names planned for that region."""
+    """SEC-TLS-004: verify that node certificates have all planned SANs."""
     violations, examined = [], 0
-    for where, region, certificate in _node_certificates(plan, tls):
+    for location, region, certificate in _node_certificates(plan, tls):
         examined += 1
         missing = [name for name in planned_names(plan, region) if name not in certificate.names]
         missing += [] if any(address.is_loopback for address in certificate.addresses) else ["127.0.0.1"]
         if missing:
             observed = f"{listed(missing, limit=8)} missing"
-            violations.append(Finding(where, f"all names planned for {region}", observed))
+            violations.append(Finding(location, f"all SANs planned for {region}", observed))
     return conclude(
-        expected="a region's node certificate carries the eight names planned for that region",
+        expected="every node certificate has the eight SANs planned for its region",
         examined=examined,
         what="node certificates",
         violations=violations,
         gaps=[*_secret_gaps(tls), *_without_node_certificate(plan, tls)],
-        remedy=file_first(
-            "database.namespaces and database.service",
-            "issue it anew with all of them: cockroach cert create-node NAME ...",
-        ),
     )
 
 
 def judge_own_certificates(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-006: each region has a node certificate of its own, which is not believed for another region's names."""
+    """SEC-TLS-006: verify that no region's node certificate can impersonate another region."""
     database = database_of(plan)
-    holders: defaultdict[str, set[str]] = defaultdict(set)
+    regions_by_key: defaultdict[str, set[str]] = defaultdict(set)
     violations: list[Finding] = []
-    found = list(_node_certificates(plan, tls))
-    for where, region, certificate in found:
-        holders[certificate.key].add(region)
+    certificates = list(_node_certificates(plan, tls))
+    for location, region, certificate in certificates:
+        regions_by_key[certificate.key].add(region)
         for other in plan.others(region):
-            if name := next((each for each in _exclusive_names(plan, other.name) if covers(certificate, each)), ""):
-                violations.append(Finding(where, f"names of {region} only", f"it is valid for {name}, too"))
-    for regions in holders.values():
+            if name := next((host for host in _exclusive_names(plan, other.name) if covers(certificate, host)), ""):
+                violations.append(Finding(location, f"SANs of {region} only", f"also valid for {name}"))
+    for regions in regions_by_key.values():
         if len(regions) > 1:
-            finding = Finding(f"node certificates of {listed(sorted(regions))}", "a key for each region", "one for all")
+            finding = Finding(f"node certificates of {listed(sorted(regions))}", "one key per region", "shared key")
             violations.append(finding)
-    posing = [shown for shown in tls.presented if not shown.name.endswith(_zone(database, shown.region))]
-    for shown in posing:
-        if shown.verified:
-            where, observed = f"{shown.region}/{shown.pod}", f"{shown.source} believed it to be {shown.name}"
-            violations.append(Finding(where, "not to be believed under another region's name", observed))
+    impersonations = [
+        handshake for handshake in tls.presented if not handshake.name.endswith(_zone(database, handshake.region))
+    ]
+    for handshake in impersonations:
+        if handshake.verified:
+            location, observed = (
+                f"{handshake.region}/{handshake.pod}",
+                f"verified as {handshake.name} from {handshake.source}",
+            )
+            violations.append(Finding(location, "a hostname mismatch for another region's name", observed))
     return conclude(
-        expected="every region has a node certificate of its own, and no other region's names are in it",
-        examined=len(found) + len(posing),
-        what="node certificates and handshakes under another region's name",
+        expected="every region has its own node key, and no SAN matches another region's names",
+        examined=len(certificates) + len(impersonations),
+        what="node certificates and impersonation attempts",
         violations=violations,
         gaps=[
             *_secret_gaps(tls),
@@ -109,20 +103,19 @@ def judge_own_certificates(plan: Plan, tls: Tls) -> Verdict:
             *gap_findings(tls.gaps, "presented"),
             *(
                 Finding(
-                    f"{shown.region}/{shown.pod}, from {shown.source}", "an answer under a false name", shown.detail
+                    f"{handshake.region}/{handshake.pod}, from {handshake.source}",
+                    "a presented certificate",
+                    handshake.detail,
                 )
-                for shown in posing
-                if not shown.chain
+                for handshake in impersonations
+                if not handshake.chain
             ),
         ],
-        remedy=file_first(
-            "database.namespaces", "issue a certificate for each region, with the names of that region alone"
-        ),
     )
 
 
 def judge_subjects(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-007: nodes are `node` and may serve and be clients, the client is `root` and may be a client."""
+    """SEC-TLS-007: verify the common names and extended key usages of node and client certificates."""
     database = database_of(plan)
     violations, examined = [], 0
     for entry in _planned_entries(plan, tls):
@@ -130,45 +123,44 @@ def judge_subjects(plan: Plan, tls: Tls) -> Verdict:
             continue
         examined += 1
         certificate, is_node = entry.certificates[0], _is_node_certificate(database, entry)
-        wanted = NODE if is_node else entry.entry.removeprefix("client.").removesuffix(".crt")
+        expected = NODE if is_node else entry.entry.removeprefix("client.").removesuffix(".crt")
         if entry.secret == database.client_secret:
-            wanted = ROOT
-        if certificate.subject != wanted:
-            violations.append(Finding(_where(entry), f"the common name {wanted}", certificate.subject))
-        lacking = [
+            expected = ROOT
+        if certificate.subject != expected:
+            violations.append(Finding(_where(entry), f"the common name {expected}", certificate.subject))
+        missing = [
             usage
-            for usage, there in (("server", certificate.server or not is_node), ("client", certificate.client))
-            if not there
+            for usage, allowed in (
+                ("serverAuth", certificate.server or not is_node),
+                ("clientAuth", certificate.client),
+            )
+            if not allowed
         ]
-        if lacking:
+        if missing:
             violations.append(
-                Finding(_where(entry), f"the usage {' and '.join(lacking)}", "it is not allowed for that")
+                Finding(_where(entry), f"extended key usage {listed(missing)}", f"{listed(missing)} missing")
             )
     return conclude(
-        expected=f"node certificates are for `{NODE}`, serving and being a client; the client's is for `{ROOT}`",
+        expected=f"node certificates have CN={NODE}, serverAuth and clientAuth; the client has CN={ROOT}, clientAuth",
         examined=examined,
         what="node and client certificates",
         violations=violations,
         gaps=[*_secret_gaps(tls), *_without_node_certificate(plan, tls)],
-        remedy=file_first(
-            "database.node_secret and database.client_secret",
-            "issue them with `cockroach cert create-node` and `cockroach cert create-client root`",
-        ),
     )
 
 
 def judge_authority_key(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-008: the private key of no authority is in a Secret beside the database, or in a database pod."""
-    certificates = [*tls.authorities, *(found for entry in tls.secrets for found in entry.certificates)]
-    authorities = {found.key: found.subject for found in certificates if found.authority}
+    """SEC-TLS-008: verify that no CA private key is in the database's namespaces or pods."""
+    certificates = [*tls.authorities, *(cert for entry in tls.secrets for cert in entry.certificates)]
+    ca_names = {cert.key: cert.subject for cert in certificates if cert.authority}
     keys = [entry for entry in tls.secrets if entry.private_key]
     violations = [
-        Finding(_where(entry), "no authority's private key", f"the key of {authorities[entry.private_key]}")
+        Finding(_where(entry), "no CA private key", f"the key of {ca_names[entry.private_key]}")
         for entry in keys
-        if entry.private_key in authorities
+        if entry.private_key in ca_names
     ]
     violations += [
-        Finding(f"{file.region}/{file.pod}: {file.path}", "no authority's private key", "an authority's key")
+        Finding(f"{file.region}/{file.pod}: {file.path}", "no CA private key", "a CA private key")
         for file in tls.files
         if file.authority_key
     ]
@@ -183,48 +175,43 @@ def judge_authority_key(plan: Plan, tls: Tls) -> Verdict:
             *unseen_regions(plan, {entry.region for entry in keys}, "a private key in its Secrets, as the control,"),
             *unseen_regions(plan, {file.region for file in tls.files}, "the files of its database pods"),
         ],
-        remedy="take it away at once, and exchange the authority: whoever saw the key can be any node and any user",
     )
 
 
 def judge_secrets(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-009: each region has the Secrets of the node and of the root client, whole."""
+    """SEC-TLS-009: verify that every region has complete node and root client Secrets."""
     database = database_of(plan)
-    wanted = {
+    expected = {
         database.node_secret: (AUTHORITY_ENTRY, f"{NODE}.crt", f"{NODE}.key"),
         database.client_secret: (AUTHORITY_ENTRY, f"client.{ROOT}.crt", f"client.{ROOT}.key"),
     }
-    unseen = {gap.region for gap in tls.gaps if gap.concerns("secrets")}
-    seen = [region.name for region in plan.regions if region.name not in unseen]
+    unobserved = {gap.region for gap in tls.gaps if gap.concerns("secrets")}
+    regions = [region.name for region in plan.regions if region.name not in unobserved]
     violations = []
-    for region in seen:
-        for secret, classic in wanted.items():
+    for region in regions:
+        for secret, default_names in expected.items():
             entries = {e.entry: e for e in tls.secrets if (e.region, e.secret) == (region, secret)}
-            where = f"Secret {database.namespace(region)}/{secret} of {region}"
-            of_type_tls = classic[1] not in entries and entries.keys() & TLS_PAIR
-            names = (AUTHORITY_ENTRY, *TLS_PAIR) if of_type_tls else classic
+            location = f"Secret {database.namespace(region)}/{secret} of {region}"
+            of_type_tls = default_names[1] not in entries and entries.keys() & TLS_PAIR
+            names = (AUTHORITY_ENTRY, *TLS_PAIR) if of_type_tls else default_names
             missing = [name for name in names if name not in entries]
             if not entries:
-                violations.append(Finding(where, "to be there", "it is not there"))
+                violations.append(Finding(location, "to exist", "not found"))
             elif missing:
-                violations.append(Finding(where, "to be whole", f"{listed(missing)} missing"))
+                violations.append(Finding(location, f"entries {listed(names)}", f"{listed(missing)} missing"))
             elif not _fit(entries[names[1]], entries[names[2]]):
-                violations.append(Finding(where, "a certificate with its own key", f"{names[2]} is another's key"))
+                violations.append(Finding(location, "a matching key pair", f"{names[2]} does not match {names[1]}"))
     return conclude(
         expected=f"each region's namespace has the Secrets {database.node_secret} and {database.client_secret}",
-        examined=2 * len(seen),
+        examined=2 * len(regions),
         what="Secrets",
         violations=violations,
         gaps=_secret_gaps(tls),
-        remedy=file_first(
-            "database.node_secret and database.client_secret",
-            "create them from the authority's certificate and the region's: kubectl create secret generic ...",
-        ),
     )
 
 
 def judge_key_modes(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-010: key files in database pods can be read by their owner, and by nobody else."""
+    """SEC-TLS-010: verify that only their owner can access mounted private keys."""
     keys = [file for file in tls.files if file.private_key]
     return conclude(
         expected="mounted keys grant no permission to group or others",
@@ -235,22 +222,19 @@ def judge_key_modes(plan: Plan, tls: Tls) -> Verdict:
                 f"{file.region}/{file.pod}: {file.path}",
                 "mode 0400 or 0600",
                 f"{file.mode:04o}, owner {file.owner}",
-                "the pod's fsGroup lets its group read, whatever the volume says: leave it out, or copy the keys first"
-                if file.mode == BY_GROUP
-                else None,
+                "fsGroup adds group read permission regardless of defaultMode" if file.mode == BY_GROUP else None,
             )
             for file in keys
             if file.mode & GROUP_AND_OTHERS
         ],
         gaps=[*gap_findings(tls.gaps, "files"), *unseen_regions(plan, {file.region for file in keys}, "mounted keys")],
-        remedy="set `defaultMode: 0400` (256) on the volume of the Secret",
     )
 
 
 def judge_root_key(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-011: the key by which root logs in is not mounted in database pods."""
+    """SEC-TLS-011: verify that the root client key is not mounted in database pods."""
     database = database_of(plan)
-    roots = {
+    root_keys = {
         certificate.key
         for entry in tls.secrets
         for certificate in entry.certificates
@@ -258,13 +242,13 @@ def judge_root_key(plan: Plan, tls: Tls) -> Verdict:
     }
     keys = [file for file in tls.files if file.private_key]
     violations = [
-        Finding(f"{file.region}/{file.pod}: {file.path}", "no key of root", "the key by which root logs in")
+        Finding(f"{file.region}/{file.pod}: {file.path}", "no root client key", "the root client key")
         for file in keys
-        if file.key in roots or file.path.endswith(f"/client.{ROOT}.key")
+        if file.key in root_keys or file.path.endswith(f"/client.{ROOT}.key")
     ]
     identified = {certificate.key for _, certificate in _all_certificates(tls)}
     return conclude(
-        expected="database pods do not carry the key by which root logs in",
+        expected="the root client key is not mounted in database pods",
         examined=len(keys),
         what="mounted keys",
         violations=violations,
@@ -273,56 +257,56 @@ def judge_root_key(plan: Plan, tls: Tls) -> Verdict:
             *gap_findings(tls.gaps, "files"),
             *unseen_regions(plan, {file.region for file in keys}, "mounted keys"),
             *(
-                Finding(f"{file.region}/{file.pod}: {file.path}", "a key of a known certificate", "it may be root's")
+                Finding(f"{file.region}/{file.pod}: {file.path}", "a key of a known certificate", "unidentified key")
                 for file in keys
-                if not roots and file.key not in identified
+                if not root_keys and file.key not in identified
             ),
         ],
-        cause="the Secret of the nodes was made from the whole folder of certificates" if violations else None,
-        remedy=f"leave client.{ROOT}.key out of {database.node_secret}, and run `init` from a client pod",
+        cause="the node Secret was created from the entire certificate directory" if violations else None,
     )
 
 
 def judge_validity(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-012: every certificate is valid now, and for the planned time ahead."""
-    ahead = plan.budgets.certificate
+    """SEC-TLS-012: verify that every certificate is valid and not about to expire."""
+    min_validity = plan.budgets.certificate
     violations: dict[str, Finding] = {}
-    found = list(_all_certificates(tls))
-    for where, certificate in found:
+    certificates = list(_all_certificates(tls))
+    for location, certificate in certificates:
         if certificate.not_before > tls.at:
             observed = f"not valid before {certificate.not_before:%Y-%m-%d %H:%M} UTC"
         elif certificate.not_after < tls.at:
             observed = f"expired at {certificate.not_after:%Y-%m-%d %H:%M} UTC"
-        elif certificate.not_after < tls.at + ahead:
-            observed = f"it ends at {certificate.not_after:%Y-%m-%d %H:%M} UTC"
+        elif certificate.not_after < tls.at + min_validity:
+            observed = f"expires at {certificate.not_after:%Y-%m-%d %H:%M} UTC"
         else:
             continue
-        wanted = f"valid until {tls.at + ahead:%Y-%m-%d}"
-        violations.setdefault(certificate.fingerprint, Finding(f"{where} ({certificate.subject})", wanted, observed))
+        expected = f"valid until {tls.at + min_validity:%Y-%m-%d}"
+        violations.setdefault(
+            certificate.fingerprint, Finding(f"{location} ({certificate.subject})", expected, observed)
+        )
     regions = {entry.region for entry in tls.secrets if entry.certificates}
-    first_end = min((certificate.not_after for _, certificate in found), default=tls.at)
+    earliest_expiry = min((certificate.not_after for _, certificate in certificates), default=tls.at)
     return conclude(
-        expected=f"every certificate is valid now and for {ahead.days} days",
-        examined=len({certificate.fingerprint for _, certificate in found}),
-        measured=f"the first one expires on {first_end:%Y-%m-%d}",
+        expected=f"every certificate is valid now and for {min_validity.days} days",
+        examined=len({certificate.fingerprint for _, certificate in certificates}),
+        measured=f"earliest expiry {earliest_expiry:%Y-%m-%d}",
         what="certificates",
         violations=violations.values(),
         gaps=[*gap_findings(tls.gaps, "secrets", "presented"), *unseen_regions(plan, regions, "its certificates")],
-        remedy="issue it anew in time, put it into its Secret, and have the database read it (SIGHUP)",
     )
 
 
 def planned_names(plan: Plan, region: str) -> tuple[str, ...]:
-    """The DNS names of a region's nodes, the address 127.0.0.1 apart."""
+    """Return the DNS SANs that a region's node certificate needs besides the IP SAN 127.0.0.1."""
     database = database_of(plan)
     namespace = database.namespace(region)
-    tails = ("", f".{namespace}", f".{namespace}.svc.cluster.local")
-    public = (f"{database.public_service}{tail}" for tail in tails)
-    return ("localhost", *public, *(f"*.{database.service}{tail}" for tail in tails))
+    suffixes = ("", f".{namespace}", f".{namespace}.svc.cluster.local")
+    public = (f"{database.public_service}{suffix}" for suffix in suffixes)
+    return ("localhost", *public, *(f"*.{database.service}{suffix}" for suffix in suffixes))
 
 
 def _exclusive_names(plan: Plan, region: str) -> Iterator[str]:
-    """Names of a region's pods and public Service, full and short, that another region must not be able to claim."""
+    """Yield the full and short names of a region's pods and public Service."""
     database = database_of(plan)
     names = [member.name for member in planned_members(plan) if member.region == region]
     names.append(f"{database.public_service}.{database.namespace(region)}.svc.cluster.local")
@@ -331,19 +315,19 @@ def _exclusive_names(plan: Plan, region: str) -> Iterator[str]:
 
 
 def _node_certificates(plan: Plan, tls: Tls) -> Iterator[tuple[str, str, Certificate]]:
-    """Where each was found, whose region's it is, and the certificate: in Secrets, and where it differs on the wire."""
+    """Yield (location, region, certificate) from the Secrets, then any different certificate served on an SQL port."""
     database = database_of(plan)
     known = set()
     for entry in tls.secrets:
         if _is_node_certificate(database, entry) and entry.certificates:
             known.add((entry.region, entry.certificates[0].fingerprint))
             yield _where(entry), entry.region, entry.certificates[0]
-    for shown in tls.presented:
-        if shown.door is DatabaseDoor.SQL and shown.chain:
-            served = (shown.region, shown.chain[0].fingerprint)
+    for handshake in tls.presented:
+        if handshake.door is DatabaseDoor.SQL and handshake.chain:
+            served = (handshake.region, handshake.chain[0].fingerprint)
             if served not in known:
                 known.add(served)
-                yield f"what {shown.region}/{shown.pod} serves", shown.region, shown.chain[0]
+                yield f"certificate served by {handshake.region}/{handshake.pod}", handshake.region, handshake.chain[0]
 
 
 def _is_node_certificate(database: DatabasePlan, entry: SecretEntry) -> bool:
@@ -357,20 +341,22 @@ def _without_node_certificate(plan: Plan, tls: Tls) -> list[Finding]:
 def _all_certificates(tls: Tls) -> Iterator[tuple[str, Certificate]]:
     for entry in tls.secrets:
         yield from ((_where(entry), certificate) for certificate in entry.certificates)
-    for shown in tls.presented:
-        yield from ((f"what {shown.region}/{shown.pod} serves", certificate) for certificate in shown.chain)
-    yield from (("the planned authority", certificate) for certificate in tls.authorities)
+    for handshake in tls.presented:
+        yield from (
+            (f"certificate served by {handshake.region}/{handshake.pod}", certificate)
+            for certificate in handshake.chain
+        )
+    yield from (("the planned CA", certificate) for certificate in tls.authorities)
 
 
 def _planned_entries(plan: Plan, tls: Tls) -> Iterator[SecretEntry]:
-    """The entries of the Secrets that are planned, certificates first of all."""
     database = database_of(plan)
     secrets = (database.node_secret, database.client_secret)
     return (entry for entry in tls.secrets if entry.secret in secrets)
 
 
 def _fit(certificate: SecretEntry, key: SecretEntry) -> bool:
-    return key.private_key in {found.key for found in certificate.certificates[:1]}
+    return key.private_key in {leaf.key for leaf in certificate.certificates[:1]}
 
 
 def _secret_gaps(tls: Tls) -> list[Finding]:

@@ -1,1 +1,1 @@
-"""The database as a client meets it: one port, and an adapter for each engine."""
+"""Database clients: a common interface, an adapter per engine, and tunnels through probe pods."""

@@ -1,4 +1,4 @@
-"""Several things asked at the same moment."""
+"""Run database requests concurrently."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ R = TypeVar("R")
 
 
 def at_once(work: Callable[[T], R], items: Sequence[T]) -> list[tuple[T, R]]:
-    """Each item with what the work gave for it, in their order; all begin together."""
+    """Call `work` on each item in its own thread; return (item, result) pairs in input order."""
     if not items:
         return []
     with ThreadPoolExecutor(max_workers=len(items), thread_name_prefix="database") as pool:

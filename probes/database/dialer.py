@@ -1,4 +1,4 @@
-"""Where a client of a region connects to: a door on the runner's loopback that leads into the region."""
+"""The interface for forwarding local TCP ports into a region."""
 
 from __future__ import annotations
 
@@ -6,17 +6,16 @@ from typing import Protocol
 
 
 class Dialer(Protocol):
-    """Opens doors. A connection to a door comes out in its region, as a new TCP connection to host:port from there.
+    """Forwards local ports so that connections originate in a region, which also resolves the host name.
 
-    Names are resolved in the region. What the far connection does, the near one does too: a refusal or a reset at the
-    far end closes the near one, with the reason told by `last_problem`.
+    A remote refusal or reset closes the local connection; `last_error` has the reason.
     """
 
     def door(self, region: str, host: str, port: int) -> tuple[str, int]:
-        """Address and port on the runner's loopback; the same each time."""
+        """Return the local (address, port) that forwards to host:port from the region. Idempotent."""
 
     def last_problem(self, region: str, host: str, port: int) -> str:
-        """Why the last connection through that door did not come about, or broke; "" for none."""
+        """Return the error of the last connection to that target, or ""."""
 
     def close(self) -> None:
-        """Close all doors and every connection through them."""
+        """Close all listeners and connections."""

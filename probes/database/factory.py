@@ -1,4 +1,4 @@
-"""Which adapter speaks to the environment's database."""
+"""Select the adapter for the environment's database engine."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ ADAPTERS = {
     COCKROACHDB: "probes.database.cockroachdb",
     POSTGRESQL: "probes.database.postgresql",
 }
-"""Engine -> module; each has `connect(fleet, dialer) -> Database`. Imported when needed: psycopg takes time."""
+"""Modules with a `connect(fleet, dialer)` function, by engine. Imported lazily because psycopg is slow to load."""
 
 
 def open_database(mesh: Mesh, probe_set: ProbeSet, dialer: Dialer | None = None) -> Database:
-    """The environment's database, reached from its probe pods or at the addresses that the environment names."""
+    """Return an adapter that connects through probe pods or `database.access.addresses`."""
     from probes.database.tunnel import Tunnels
 
     plan = mesh.fleet.plan.database
-    assert plan is not None, "the environment has a database, or nobody asks for it"
+    assert plan is not None, "the environment must declare a database"
     adapter = import_module(ADAPTERS[plan.engine])
     return cast(Database, adapter.connect(mesh.fleet, dialer or Tunnels(mesh, probe_set)))

@@ -1,4 +1,4 @@
-"""Questions over verified HTTPS, asked from inside a region."""
+"""Send verified HTTPS requests from inside a region."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ LONGEST_BODY = 64 << 20
 
 @dataclass(frozen=True)
 class Reply:
-    """What came back.
+    """An HTTP response or a failure.
 
     Attributes:
-        status: of HTTP; None when nothing answered.
-        detail: why nothing did.
-        date: when the server says that it answered; our own time where it does not.
+        status: None if the request failed.
+        detail: the error message.
+        date: the Date header, or else the local time.
     """
 
     status: int | None
@@ -31,64 +31,56 @@ class Reply:
     date: datetime
 
 
-def ask(dialer: Dialer, region: str, host: str, port: int, path: str, authority: str, *, within: timedelta) -> Reply:
-    """GET a path of a server, which must show a certificate of that name by the authority. Never raises for a failure.
+def ask(dialer: Dialer, region: str, host: str, port: int, path: str, ca_file: str, *, within: timedelta) -> Reply:
+    """GET a path from inside a region, verifying the server against the CA file and `host`.
 
-    Args:
-        dialer: leads into the region.
-        region: from where it is asked.
-        host: the server's real name.
-        port: where it listens.
-        path: what is asked for.
-        authority: file with the certificate that the server's must lead to.
-        within: the longest silence.
+    The timeout applies to each socket operation. Failures are returned, not raised.
     """
-    patience = within.total_seconds()
+    timeout_s = within.total_seconds()
     connection: _Connection | None = None
     try:
-        connection = _Connection(host, dialer.door(region, host, port), _trust(authority), patience)
+        connection = _Connection(host, dialer.door(region, host, port), _trust(ca_file), timeout_s)
         connection.request("GET", path, headers={"Host": f"{host}:{port}", "Connection": "close"})
         response = connection.getresponse()
         body = response.read(LONGEST_BODY)
         return Reply(response.status, body, "", _date(response.headers.get("Date")))
     except TimeoutError:
-        return _silence(f"no answer within {patience:g} s")
+        return _silence(f"no response within {timeout_s:g} s")
     except (OSError, http.client.HTTPException) as error:
-        said = getattr(error, "verify_message", "") or getattr(error, "strerror", "") or str(error)
-        return _silence(dialer.last_problem(region, host, port) or said or type(error).__name__)
+        message = getattr(error, "verify_message", "") or getattr(error, "strerror", "") or str(error)
+        return _silence(dialer.last_problem(region, host, port) or message or type(error).__name__)
     finally:
         if connection is not None:
             connection.close()
 
 
 class _Connection(http.client.HTTPSConnection):
-    """HTTPS with a server of one name, through a door at another address."""
+    """Connects to a forwarded local port but verifies the server's real name."""
 
-    def __init__(self, name: str, door: tuple[str, int], context: ssl.SSLContext, patience: float) -> None:
-        super().__init__(name, timeout=patience, context=context)
-        self._door = door
+    def __init__(self, name: str, address: tuple[str, int], context: ssl.SSLContext, timeout_s: float) -> None:
+        super().__init__(name, timeout=timeout_s, context=context)
+        self._door = address
         self._trust = context
 
     def connect(self) -> None:
-        """Connect to the door, and speak TLS with whom it leads to."""
-        bare = socket.create_connection(self._door, self.timeout)
+        sock = socket.create_connection(self._door, self.timeout)
         try:
-            self.sock = self._trust.wrap_socket(bare, server_hostname=self.host)
+            self.sock = self._trust.wrap_socket(sock, server_hostname=self.host)
         except BaseException:
-            bare.close()
+            sock.close()
             raise
 
 
 @lru_cache(maxsize=4)
-def _trust(authority: str) -> ssl.SSLContext:
-    context = ssl.create_default_context(cafile=authority)
+def _trust(ca_file: str) -> ssl.SSLContext:
+    context = ssl.create_default_context(cafile=ca_file)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     return context
 
 
-def _date(told: str | None) -> datetime:
+def _date(header: str | None) -> datetime:
     try:
-        return parsedate_to_datetime(told or "")
+        return parsedate_to_datetime(header or "")
     except ValueError:
         return datetime.now(UTC)
 

@@ -1,8 +1,7 @@
-"""The port: what is asked of a database, whichever engine it is.
+"""The engine-independent interface of database adapters.
 
-An adapter knows the statements and endpoints of its engine and translates what they say into facts. It judges nothing.
-Sessions are opened from a region: the connection begins in a probe pod there (or at an address that the environment
-file names), so that a client of region R sees what region R's network lets through.
+An adapter converts its engine's SQL and HTTP responses to facts. A region's sessions originate in a probe pod there, so
+they are subject to that region's network, unless `database.access.addresses` applies.
 """
 
 from __future__ import annotations
@@ -19,12 +18,12 @@ from analysis.history.operation import Act, Result
 
 @dataclass(frozen=True)
 class Limits:
-    """What the engine takes by design, from which the experiments' patience is derived; no verdict rests on it.
+    """The engine's expected timings. Scenarios derive timeouts from them; verdicts do not depend on them.
 
     Attributes:
-        failover: the longest time without service after the loss of a region.
-        settle: the longest time from the return of a region until the database is whole.
-        give_up: after so long a client lets go of an operation; its result is then unknown.
+        failover: the longest unavailability after the loss of a region.
+        settle: the longest time from a region's return to full replication.
+        operation_timeout: a client abandons an operation after this time, and its result is unknown.
     """
 
     failover: timedelta
@@ -34,11 +33,12 @@ class Limits:
 
 @dataclass(frozen=True)
 class Answer:
-    """What one operation came to, before the client adds whose it was and when.
+    """The result of one workload operation.
 
     Attributes:
-        answer: as in `Operation.answer`.
-        broken: the session cannot be used any more.
+        values: the values that the operation returned.
+        code: SQLSTATE, or "".
+        broken: the session is no longer usable.
     """
 
     result: Result
@@ -50,66 +50,62 @@ class Answer:
 
 
 class Session(Protocol):
-    """One client's connection. Not to be shared between threads. Its deadline is the client's: it closes the socket."""
+    """A client connection. Not thread-safe. A timeout closes the socket."""
 
     node: str
-    """Name of the node that answers; "" when that is not known."""
+    """The gateway node's name; "" if unknown."""
 
     def run(self, act: Act, key: str, value: tuple[int, ...], *, within: timedelta) -> Answer:
-        """Do one operation of a workload. Never raises for what the database or the network does."""
+        """Run one workload operation. Database and network errors are returned, not raised."""
 
     def close(self) -> None:
-        """Let go of the connection, at once and for good."""
+        """Close the connection immediately."""
 
 
 class Database(Protocol):
-    """A database over several regions."""
+    """A client of a multi-region database."""
 
     engine: str
     limits: Limits
 
     def observe(self) -> DatabaseFacts:
-        """Everything that it tells of itself: the family "database". What cannot be seen is a gap."""
+        """Collect the fact family "database". Failed queries become gaps."""
 
     def connect(self, region: str, *, within: timedelta) -> Session:
-        """A session that reads current data and writes, for a client in that region.
+        """Open a session for consistent reads and writes from a region.
 
         Raises:
-            SessionError: none came about in time; nothing was asked, so nothing can have taken effect.
+            SessionError: the connection failed or timed out, so no operation was sent.
         """
 
     def prepare(self, keys: Sequence[str]) -> str:
-        """Make the workloads' tables, empty, in a database of our own that is meant to survive the loss of a region.
+        """Create fresh workload tables in a dedicated database that is configured to survive a region failure.
 
         Returns:
-            What speaks against that it does, for the reader of a report; "" for nothing.
+            A warning for the report if it might not survive one, or "".
 
         Raises:
-            DatabaseError: they could not be made.
+            DatabaseError: a statement failed.
         """
 
     def clear(self) -> None:
-        """Remove what `prepare` made. Safe to call twice, and when nothing was made."""
+        """Drop the workload database. Idempotent."""
 
     def whole(self) -> str:
-        """What is still missing until all nodes are live and nothing lacks replicas, in a few words; "" when whole."""
+        """Return "" if all nodes are live and all data is fully replicated, or else a short reason."""
 
     def primary_region(self) -> str:
-        """Where writes are decided: the primary's region, or that of the workloads' leaseholders; "" when not known."""
+        """Return the region of the primary or of the workload's leaseholders; "" if unknown."""
 
     def sight(self, region: str) -> Sequence[NodeSight]:
-        """What the pods of that region say of themselves now, asked from inside the region."""
+        """Sample the readiness of a region's pods from inside that region."""
 
     def close(self) -> None:
         """Close all connections and tunnels."""
 
 
 class DatabaseError(Exception):
-    """Something was asked of the database outside of a workload, and it did not do it.
-
-    Attributes:
-        code: SQLSTATE, "" for none.
-    """
+    """A request other than a workload operation failed. `code` is the SQLSTATE, or ""."""
 
     def __init__(self, message: str, code: str = "") -> None:
         super().__init__(message)
@@ -117,4 +113,4 @@ class DatabaseError(Exception):
 
 
 class SessionError(DatabaseError):
-    """No session came about."""
+    """A session could not be opened."""

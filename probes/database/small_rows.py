@@ -1,4 +1,4 @@
-"""Small rows: written through each region's client, and looked for through all others' once they are committed."""
+"""Commit a row in each region and immediately read it in all others (DB-FORM-011)."""
 
 from __future__ import annotations
 
@@ -13,49 +13,48 @@ from probes.database.concurrency import at_once
 from probes.database.interface import DatabaseError
 from probes.database.session import SqlSession
 
-TABLE, COLUMNS = "crossings", "id uuid PRIMARY KEY"
+TABLE, COLUMNS = "small_rows", "id uuid PRIMARY KEY"
 WITHIN = timedelta(seconds=5)
 _WRITE, _LOOK = f"INSERT INTO {TABLE} VALUES (%s)", f"SELECT 1 FROM {TABLE} WHERE id = %s"  # noqa: S608
 
 
 def cross_small_rows(
-    regions: Sequence[str], sessions: Mapping[str, SqlSession], refused: MutableMapping[str, str]
+    regions: Sequence[str], sessions: Mapping[str, SqlSession], errors: MutableMapping[str, str]
 ) -> Iterator[Crossing]:
-    """Write a row through each region's client, and look for it through all others at once.
+    """Yield one result per ordered pair of regions. TABLE must exist.
 
     Args:
-        regions: in the order of the plan.
-        sessions: a client's by region, where it has one; the table is there.
-        refused: why a region has no session; those whose row was not taken are added.
+        regions: all region names.
+        sessions: the open sessions by region.
+        errors: the error of each region without a session. Write errors are added to it.
     """
     for source in regions:
         row, others = uuid4(), [region for region in regions if region != source]
-        if source not in refused:
+        if source not in errors:
             try:
                 sessions[source].query(_WRITE, (row,), within=WITHIN)
             except DatabaseError as error:
-                refused[source] = str(error)
+                errors[source] = str(error)
         acknowledged = time.monotonic()
-        if source in refused:
-            yield from (Crossing(source, other, None, detail=f"not written: {refused[source]}") for other in others)
+        if source in errors:
+            yield from (Crossing(source, other, None, detail=f"write failed: {errors[source]}") for other in others)
             continue
-        look = partial(_look, sessions, refused, row, source, acknowledged)
-        yield from (crossing for _, crossing in at_once(look, others))
+        read = partial(_look, sessions, errors, row, source, acknowledged)
+        yield from (result for _, result in at_once(read, others))
 
 
 def _look(
     sessions: Mapping[str, SqlSession],
-    refused: Mapping[str, str],
+    errors: Mapping[str, str],
     row: UUID,
     source: str,
     acknowledged: float,
     region: str,
 ) -> Crossing:
-    """Look for a row through a region's client."""
     if region not in sessions:
-        return Crossing(source, region, None, detail=f"not read: {refused[region]}")
+        return Crossing(source, region, None, detail=f"read failed: {errors[region]}")
     try:
-        found = sessions[region].query(_LOOK, (row,), within=WITHIN)
+        rows = sessions[region].query(_LOOK, (row,), within=WITHIN)
     except DatabaseError as error:
-        return Crossing(source, region, None, detail=f"not read: {error}")
-    return Crossing(source, region, bool(found), time.monotonic() - acknowledged)
+        return Crossing(source, region, None, detail=f"read failed: {error}")
+    return Crossing(source, region, bool(rows), time.monotonic() - acknowledged)

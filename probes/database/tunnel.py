@@ -1,7 +1,7 @@
-"""Tunnels: doors on the runner's loopback that come out in a region's probe pod.
+"""Forward loopback ports through a probe pod, so that database connections originate in its region.
 
-In the pod a small relay (`probes/database/relay.py`) resolves names, connects, and copies bytes; all connections of a
-region share it, and with it one exec. It ends with its standard input, so nothing stays behind when the runner dies.
+All connections of a region share one exec stream to `relay.py`. The relay exits when its stdin closes, so nothing is
+left in the pod if the runner dies.
 """
 
 from __future__ import annotations
@@ -26,23 +26,23 @@ from probes.runtime.probe_pods import ProbePod, ProbeSet
 LOOPBACK = "127.0.0.1"
 CHUNK = 1 << 15
 WITHIN = timedelta(seconds=10)
-"""For an exec to open, for a connection in the pod to come about, and for either end to take what the other said."""
+"""Applies to opening the exec stream, connecting from the pod, and each send."""
 
 IDLE_AT_MOST = timedelta(minutes=5)
-"""After so long without a word from here, a relay ends by itself."""
+"""The relay exits after this long without input."""
 
 PING_EVERY = timedelta(seconds=20)
-"""Load balancers forget connections that carry nothing, the earliest after a minute."""
+"""Load balancers drop idle connections, some after 60 s."""
 
 BOOT = "import os\nb=b''\nwhile len(b)<{size}:b+=os.read(0,{size}-len(b))or os._exit(1)\nexec(b)"
-"""Reads the relay from standard input, and not a byte more: what follows are frames already."""
+"""Reads exactly the relay's source from stdin, unbuffered, because frames follow it."""
 
 Place = tuple[str, int]
-"""Host and port, as they are called in the region."""
+"""(host, port); the host is resolved in the region."""
 
 
 class Tunnels:
-    """The `Dialer` that goes through probe pods, or straight to the addresses that the environment names."""
+    """A `Dialer` that connects through probe pods, or directly to `database.access.addresses`."""
 
     def __init__(self, mesh: Mesh, probe_set: ProbeSet) -> None:
         self._mesh = mesh
@@ -54,17 +54,17 @@ class Tunnels:
         self._lock = threading.Lock()
 
     def door(self, region: str, host: str, port: int) -> tuple[str, int]:
-        """See `Dialer.door`. Clients of a region for which the environment names an address are here, not in a pod.
+        """Return the (address, port) at which a client of the region reaches host:port.
 
-        For SQL they go to the address of the region that the host is in, where that has one as well.
+        SQL connections bypass the tunnel if both the client's and the host's region have a declared address.
 
         Raises:
-            OSError: that address is a name, and cannot be resolved here.
+            OSError: the declared address cannot be resolved.
         """
         if port == self._sql_port and region in self._addresses:
-            for home, (named, at) in self._addresses.items():
-                if host.endswith(f".{zone_of(self._mesh.fleet.plan, home)}"):
-                    return socket.gethostbyname(named), at
+            for host_region, (declared_host, declared_port) in self._addresses.items():
+                if host.endswith(f".{zone_of(self._mesh.fleet.plan, host_region)}"):
+                    return socket.gethostbyname(declared_host), declared_port
         with self._lock:
             if region not in self._tunnels:
                 pods = [pod for pod in self._probe_set.on_pods() if pod.region == region]
@@ -72,19 +72,19 @@ class Tunnels:
             return self._tunnels[region].door((host, port))
 
     def last_problem(self, region: str, host: str, port: int) -> str:
-        """See `Dialer.last_problem`."""
+        """Return the error of the last connection to that target, or ""."""
         tunnel = self._tunnels.get(region)
         return tunnel.problems[host, port] if tunnel else ""
 
     def failure(self) -> str:
-        """Why a tunnel itself has failed at any time, or does not respond now; "" if all of them work.
+        """Return the error of a tunnel that has ever failed or is unresponsive now, or "".
 
-        To a client, such a failure looks like one of the database.
+        A client cannot distinguish such a failure from a database failure.
         """
         return next(filter(None, (tunnel.check() for tunnel in self._tunnels.values())), "")
 
     def close(self) -> None:
-        """See `Dialer.close`."""
+        """Close all tunnels."""
         with self._lock:
             tunnels, self._tunnels = self._tunnels, {}
         for tunnel in tunnels.values():
@@ -92,11 +92,7 @@ class Tunnels:
 
 
 class _Tunnel(threading.Thread):
-    """All doors into one region, and one relay there. A single thread carries everything.
-
-    Attributes:
-        problems: why the last connection to each place did not come about, or broke.
-    """
+    """The listeners and relay of one region, served by one thread. `errors` has the last error per target."""
 
     def __init__(self, mesh: Mesh, region: str, pods: list[ProbePod]) -> None:
         super().__init__(name=f"tunnel-{region}", daemon=True)
@@ -110,20 +106,20 @@ class _Tunnel(threading.Thread):
         self._near: dict[int, tuple[Place, socket.socket]] = {}
         self._count = 0
         self._stream: ExecStream | None = None
-        self._waker, woken = socket.socketpair()
-        self._ends.register(woken, selectors.EVENT_READ, None)
+        self._waker, wakeup = socket.socketpair()
+        self._ends.register(wakeup, selectors.EVENT_READ, None)
         self.start()
 
-    def door(self, place: Place) -> tuple[str, int]:
-        """Address and port of the door to that place; called by one thread at a time."""
-        if place not in self._doors:
+    def door(self, target: Place) -> tuple[str, int]:
+        """Return the address of the target's listener, creating it if needed. Not thread-safe."""
+        if target not in self._doors:
             listener = socket.create_server((LOOPBACK, 0), backlog=64)
-            self._doors[place] = listener
-            self._ends.register(listener, selectors.EVENT_READ, place)
-        return LOOPBACK, int(self._doors[place].getsockname()[1])
+            self._doors[target] = listener
+            self._ends.register(listener, selectors.EVENT_READ, target)
+        return LOOPBACK, int(self._doors[target].getsockname()[1])
 
     def check(self) -> str:
-        """See `Tunnels.failure`. The control is a connection to port 0 of the pod, which a live relay refuses."""
+        """Return this tunnel's failure, or "". The control is a connection to port 0, which a live relay refuses."""
         if not self._failure:
             try:
                 with socket.create_connection(self.door((LOOPBACK, 0)), WITHIN.total_seconds()) as control:
@@ -133,12 +129,12 @@ class _Tunnel(threading.Thread):
         return self._failure and f"the tunnel to {self._region} failed: {self._failure}"
 
     def close(self) -> None:
-        """Close everything, and wait until that is done."""
+        """Stop the thread and wait for it to close its sockets."""
         self._waker.close()
         self.join(2 * WITHIN.total_seconds())
 
     def run(self) -> None:
-        """Carry until the waker is closed."""
+        """Forward data until the wake-up socket is closed."""
         while True:
             events = self._ends.select(PING_EVERY.total_seconds())
             if any(key.data is None for key, _ in events):
@@ -149,14 +145,13 @@ class _Tunnel(threading.Thread):
                 for key, _ in events:
                     self._attend(key)
             except (ProbeError, OSError) as error:
-                self._lose(f"the way into {self._region} broke: {error}")
+                self._lose(f"the exec stream to {self._region} failed: {error}")
         self._lose("")
         for listener in self._doors.values():
             listener.close()
         self._ends.close()
 
     def _attend(self, key: selectors.SelectorKey) -> None:
-        """Something came: at a door, from a client, or from the relay."""
         if isinstance(key.data, tuple):
             self._welcome(key.data, self._doors[key.data])
         elif isinstance(key.data, int):
@@ -164,66 +159,65 @@ class _Tunnel(threading.Thread):
         elif self._stream and key.data is self._stream:
             self._from_relay(self._stream)
 
-    def _welcome(self, place: Place, door: socket.socket) -> None:
-        near, _ = door.accept()
-        near.settimeout(WITHIN.total_seconds())
-        near.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    def _welcome(self, target: Place, listener: socket.socket) -> None:
+        client, _ = listener.accept()
+        client.settimeout(WITHIN.total_seconds())
+        client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         try:
             if self._stream is None:
                 self._start_relay()
         except ProbeError as error:
-            self.problems[place] = self._failure = str(error)
-            near.close()
+            self.problems[target] = self._failure = str(error)
+            client.close()
             return
-        self.problems[place] = ""
+        self.problems[target] = ""
         self._count += 1
-        self._near[self._count] = place, near
-        self._ends.register(near, selectors.EVENT_READ, self._count)
-        self._tell(self._count, OPEN, f"{place[1]} {place[0]}".encode())
+        self._near[self._count] = target, client
+        self._ends.register(client, selectors.EVENT_READ, self._count)
+        self._tell(self._count, OPEN, f"{target[1]} {target[0]}".encode())
 
-    def _from_client(self, number: int) -> None:
-        if number not in self._near:
-            return  # it has ended meanwhile
+    def _from_client(self, connection_id: int) -> None:
+        if connection_id not in self._near:
+            return  # closed by an earlier event of this batch
         try:
-            said = self._near[number][1].recv(CHUNK)
+            data = self._near[connection_id][1].recv(CHUNK)
         except OSError:
-            said = b""
-        if said:
-            self._tell(number, DATA, said)
+            data = b""
+        if data:
+            self._tell(connection_id, DATA, data)
         else:
-            self._drop(number)
-            self._tell(number, END, b"")
+            self._drop(connection_id)
+            self._tell(connection_id, END, b"")
 
     def _from_relay(self, stream: ExecStream) -> None:
-        """Pass on what has come from the pod."""
         stream.receive(deadline_in(WITHIN))
         if stream.ended:
-            done = stream.wait(deadline_in(WITHIN))
-            last_line = done.stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
-            self._lose(last_line or f"the relay ended with {done.exit_code}")
-        for number, kind, data in _frames(stream.stdout):
-            if number in self._near:
-                self._to_client(number, kind, data)
+            result = stream.wait(deadline_in(WITHIN))
+            last_line = result.stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
+            self._lose(last_line or f"the relay ended with exit code {result.exit_code}")
+        for connection_id, kind, data in _frames(stream.stdout):
+            if connection_id in self._near:
+                self._to_client(connection_id, kind, data)
 
-    def _to_client(self, number: int, kind: int, data: bytes) -> None:
-        place, near = self._near[number]
-        self.problems[place] = data.decode("utf-8", "replace") if kind == END else ""
+    def _to_client(self, connection_id: int, kind: int, data: bytes) -> None:
+        target, client = self._near[connection_id]
+        self.problems[target] = data.decode("utf-8", "replace") if kind == END else ""
         if kind == DATA:
             try:
-                near.sendall(data)
+                client.sendall(data)
                 return
             except OSError:
-                self._tell(number, END, b"")
-        self._drop(number)
+                self._tell(connection_id, END, b"")
+        self._drop(connection_id)
 
-    def _tell(self, number: int, kind: int, data: bytes) -> None:
+    def _tell(self, connection_id: int, kind: int, data: bytes) -> None:
         assert self._stream is not None
-        self._stream.write(FRAME.pack(number, kind, len(data)) + data, deadline_in(WITHIN))
+        self._stream.write(FRAME.pack(connection_id, kind, len(data)) + data, deadline_in(WITHIN))
 
-    def _drop(self, number: int) -> None:
-        _, near = self._near.pop(number)
-        self._ends.unregister(near)
-        near.close()
+    def _drop(self, connection_id: int) -> None:
+        _, client = self._near.pop(connection_id)
+        self._ends.unregister(client)
+        client.close()
 
     def _start_relay(self) -> None:
         if self._pods is None:
@@ -236,27 +230,27 @@ class _Tunnel(threading.Thread):
         self._stream = stream
         self._ends.register(stream, selectors.EVENT_READ, stream)
 
-    def _lose(self, problem: str) -> None:
-        """The relay is gone, and with it every connection; the next one starts another."""
-        self._failure = self._failure or problem
-        for number in tuple(self._near):
-            self.problems[self._near[number][0]] = problem
-            self._drop(number)
+    def _lose(self, error: str) -> None:
+        """Close the relay and all its connections. The next connection starts a new relay."""
+        self._failure = self._failure or error
+        for connection_id in tuple(self._near):
+            self.problems[self._near[connection_id][0]] = error
+            self._drop(connection_id)
         if self._stream is not None:
             self._ends.unregister(self._stream)
             self._stream.close()
             self._stream = None
 
 
-def _frames(heard: bytearray) -> Iterator[tuple[int, int, bytes]]:
-    """The whole frames at the beginning of what was heard, which are taken away from it."""
-    while len(heard) >= FRAME.size:
-        number, kind, size = FRAME.unpack_from(heard)
-        if len(heard) < FRAME.size + size:
+def _frames(buffer: bytearray) -> Iterator[tuple[int, int, bytes]]:
+    """Remove and yield the complete frames at the start of the buffer."""
+    while len(buffer) >= FRAME.size:
+        connection_id, kind, size = FRAME.unpack_from(buffer)
+        if len(buffer) < FRAME.size + size:
             return
-        data = bytes(heard[FRAME.size : FRAME.size + size])
-        del heard[: FRAME.size + size]
-        yield number, kind, data
+        data = bytes(buffer[FRAME.size : FRAME.size + size])
+        del buffer[: FRAME.size + size]
+        yield connection_id, kind, data
 
 
 @cache

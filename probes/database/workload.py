@@ -1,7 +1,7 @@
-"""The workloads in SQL that both engines understand: their tables, and the statements of each act.
+"""Define the schema and SQL of the ledger, bank, register and counter workloads for both engines.
 
-A ledger may hold an entry twice: a client that repeats what was applied must be seen to do so. Whatever is one
-statement is atomic by itself, under any isolation; what is more than one asks for SERIALIZABLE.
+The ledger allows duplicates so that an operation applied twice is detectable. A single statement is atomic at any
+isolation level; multi-statement operations use SERIALIZABLE.
 """
 
 from __future__ import annotations
@@ -13,10 +13,9 @@ from typing import Any, TypeAlias
 from analysis.history.operation import BANK_ACCOUNTS, BANK_BALANCE, Act
 
 DATABASE = "meshproof"
-"""Database (in the sense of SQL) of the workloads."""
 
 ADMINISTRATION = "postgres"
-"""The one that is always there, in both engines."""
+"""Exists by default in both engines."""
 
 TABLES = (
     "CREATE TABLE ledger (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), name text NOT NULL, entry bigint NOT NULL)",
@@ -30,7 +29,7 @@ OPEN_ACCOUNT = "INSERT INTO bank VALUES (%s, %s, %s)"
 BEGIN, COMMIT, ROLLBACK = "BEGIN ISOLATION LEVEL SERIALIZABLE", "COMMIT", "ROLLBACK"
 
 INSUFFICIENT, MISMATCH = "insufficient", "mismatch"
-"""Why an act had certainly no effect, though nothing went wrong."""
+"""Reasons for which an operation has no effect without an SQL error."""
 
 Values: TypeAlias = tuple[int | str, ...]
 Rows: TypeAlias = list[tuple[Any, ...]]
@@ -38,7 +37,7 @@ Rows: TypeAlias = list[tuple[Any, ...]]
 
 @dataclass(frozen=True)
 class Statement:
-    """One statement. With `unless_touched`, the act has no effect for that reason where it touches no row."""
+    """A parameterized statement. If `no_rows_error` is set and no row is affected, the operation fails with it."""
 
     text: str
     values: Values
@@ -46,35 +45,25 @@ class Statement:
 
 
 def all_values(rows: Rows) -> tuple[int, ...]:
-    """The first column."""
+    """Return the first column as integers."""
     return tuple(int(row[0]) for row in rows)
 
 
 def nothing(_rows: Rows) -> tuple[int, ...]:
-    """What an act answers that asks for nothing."""
+    """Return the empty result of a write."""
     return ()
 
 
 @dataclass(frozen=True)
 class Script:
-    """An act as statements; more than one of them are one transaction.
-
-    Attributes:
-        answer: what the rows of the last one say.
-    """
+    """The statements of one transaction. `decode` converts the rows of the last one to the operation's result."""
 
     statements: tuple[Statement, ...]
     answer: Callable[[Rows], tuple[int, ...]] = nothing
 
 
 def script(act: Act, key: str, value: tuple[int, ...]) -> Script:
-    """The statements of an act.
-
-    Args:
-        act: what is to be done.
-        key: to which register, counter, ledger or bank.
-        value: as in `Operation.value`.
-    """
+    """Return the SQL of an operation on the ledger, bank, register or counter `key`, with the arguments `value`."""
     if act in _READS:
         return Script((Statement(_READS[act], (key,)),), all_values)
     return _WRITES[act](key, value)
@@ -94,12 +83,12 @@ def _append(key: str, value: tuple[int, ...]) -> Script:
 
 def _transfer(key: str, value: tuple[int, ...]) -> Script:
     source, target, amount = value
-    take = "UPDATE bank SET balance = balance - %s WHERE name = %s AND account = %s AND balance >= %s"
-    give = "UPDATE bank SET balance = balance + %s WHERE name = %s AND account = %s"
+    debit = "UPDATE bank SET balance = balance - %s WHERE name = %s AND account = %s AND balance >= %s"
+    credit = "UPDATE bank SET balance = balance + %s WHERE name = %s AND account = %s"
     return Script(
         (
-            Statement(take, (amount, key, source, amount), unless_touched=INSUFFICIENT),
-            Statement(give, (amount, key, target), unless_touched=MISMATCH),
+            Statement(debit, (amount, key, source, amount), unless_touched=INSUFFICIENT),
+            Statement(credit, (amount, key, target), unless_touched=MISMATCH),
         )
     )
 
@@ -132,7 +121,7 @@ _WRITES: Mapping[Act, Callable[[str, tuple[int, ...]], Script]] = {
 
 
 def openings(keys: Iterable[str]) -> Iterator[Statement]:
-    """What must be there before the first act: the accounts of each bank among the keys ("bank", "bank-2")."""
+    """Yield the statements that create the accounts of each bank among the keys ("bank", "bank-2")."""
     for key in keys:
         if key.startswith("bank"):
             yield from (Statement(OPEN_ACCOUNT, (key, account, BANK_BALANCE)) for account in range(BANK_ACCOUNTS))

@@ -1,1 +1,1 @@
-"""The database: whether its nodes have formed one database, with a quorum that can lose any region."""
+"""DB-FORM: the database nodes form one cluster whose quorum tolerates the loss of any region."""

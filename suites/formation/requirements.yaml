@@ -8,6 +8,19 @@ requirements:
     title: Every region has exactly the planned number of live database nodes.
     severity: blocker
     needs: [database]
+    method:
+      observation: >-
+        Reads the membership list: `crdb_internal.kv_node_liveness` and `gossip_nodes`, or Patroni's `/cluster`. A node
+        belongs to the region of the pod name that it advertises, or else to that of its locality. Decommissioned nodes
+        are ignored.
+      met: >-
+        Every region has `database.replicas` live nodes. A dead node that was replaced but not decommissioned produces a
+        remark.
+      violated: A region has too few or too many live nodes, or a live node is in no planned region.
+      inconclusive: The list could not be read, or a node's liveness or gossip entry is missing.
+    remedy: >-
+      Check `database.replicas` in the environment file. If the file is correct, check that the pod is running and
+      search its log for errors in connecting to its peers.
     layer: sql
     symptom_of: [database-outage, database-node-down]
     causes: [database-outage]
@@ -17,6 +30,17 @@ requirements:
     title: Clients in every region reach the same database cluster.
     severity: blocker
     needs: [database]
+    method:
+      observation: >-
+        Connects to every region's SQL endpoint and reads `crdb_internal.cluster_id()`, or PostgreSQL's system
+        identifier.
+      met: All regions report the same cluster ID.
+      violated: Two regions report different cluster IDs.
+      inconclusive: A region's cluster ID could not be read.
+    remedy: >-
+      Check `regions[].context` and `database.namespaces` in the environment file. If the file is correct, back up both
+      database clusters. Then wipe the volumes of the smaller one, correct its join list, and start it without running
+      `cockroach init`.
     layer: sql
     causes: [database-outage]
     # Each of two database clusters lacks the nodes of the other.
@@ -24,18 +48,39 @@ requirements:
     depends_on: [DB-FORM-001]
 
   DB-FORM-003:
-    title: Every live database node states the region it runs in, and the database knows exactly the planned regions.
+    title: Every live database node's locality names its region, and the database has exactly the planned regions.
     severity: critical
     needs: [database]
+    method:
+      observation: >-
+        Reads every node's locality and `SHOW REGIONS FROM CLUSTER`, or Patroni's `region` tags. Replaced nodes are
+        ignored.
+      met: >-
+        The `region` tier of every node is the region of its pod, or any planned region if it advertises no planned pod
+        name. The database's regions equal `regions[].name`.
+      violated: A node's `region` tier is missing or wrong, or the database has a missing or unplanned region.
+      inconclusive: Nodes or regions could not be read, or a node is not in gossip.
+    remedy: >-
+      Check `regions[].name` in the environment file. If the file is correct, start the nodes with
+      `--locality=region=REGION,...`, using the same tiers in the same order on all nodes.
     layer: sql
     symptom_of: [database-degraded]
     causes: [failover-failure]
     depends_on: [DB-FORM-001]
 
   DB-FORM-004:
-    title: Every region's StatefulSet has all its pods Ready.
+    title: Every region's StatefulSet has the planned number of pods, all Ready.
     severity: critical
     needs: [database-workload]
+    method:
+      observation: Reads the StatefulSet `database.service` in every region's database namespace.
+      met: >-
+        `spec.replicas` and `status.readyReplicas` both equal `database.replicas`.
+      violated: A StatefulSet is missing, is scaled differently, or has a pod that is not Ready.
+      inconclusive: A cluster's StatefulSets could not be listed.
+    remedy: >-
+      Check `database.service`, `database.namespaces` and `database.replicas` in the environment file. If the file is
+      correct, run `kubectl describe pod` and read the log of the database container.
     layer: sql
     symptom_of: [database-degraded]
     causes: [database-outage]
@@ -46,14 +91,36 @@ requirements:
     title: A second attempt to initialise the database is rejected.
     severity: normal
     needs: [database]
+    method:
+      observation: >-
+        Runs `cockroach init` against one live node, from a pod that mounts `database.client_secret` or else from the
+        node's own pod. A pod that has not joined is never targeted. Not applicable to the PostgreSQL stand-in.
+      met: The command reports that the cluster has already been initialised.
+      violated: The command succeeds.
+      inconclusive: >-
+        No planned pod is a live node, or the command fails for another reason, such as a missing root client
+        certificate.
+    remedy: >-
+      The pod may now be a separate cluster. Compare its cluster ID with that of the other nodes, and check its volume
+      and join list before clients write to it.
     layer: sql
     depends_on: [DB-FORM-001]
 
   DB-FORM-006:
-    title: Before initialisation, database pods run without being Ready and say so on their health address.
+    title: Before initialisation, database pods are Running but not Ready, and their readiness endpoint returns 503.
     severity: minor
     level: should
     needs: [database]
+    method:
+      observation: >-
+        Requests `/health?ready=1` from every pod and reads the pod's status. This state exists only before `cockroach
+        init`; afterwards the requirement is not tested. Not applicable to the PostgreSQL stand-in.
+      met: A node reports that it is waiting for initialisation, and every pod is Running, is not Ready and returns 503.
+      violated: While a node is waiting, a pod is Ready, is not Running or does not return 503.
+      inconclusive: No pod responded, or the pods could not be listed.
+    remedy: >-
+      Point the readiness probe at `/health?ready=1`. Check that all pods have started and that none was initialised
+      separately.
     layer: sql
     depends_on: [DB-FORM-001]
 
@@ -61,15 +128,40 @@ requirements:
     title: Every join list names planned nodes only, and at least two of each region, or its only one.
     severity: critical
     needs: [database-workload]
+    method:
+      observation: >-
+        Parses the `cockroach start` command of every StatefulSet, including shell scripts and literal environment
+        variables. Short names that a pod's DNS search list completes are accepted. Not applicable to the PostgreSQL
+        stand-in.
+      met: >-
+        Every `--join` entry is a planned pod, with the SQL port or no port. Each list has at least two pods of every
+        region, or one if `database.replicas` is 1.
+      violated: >-
+        A list is absent, has an unplanned name or port, or has too few pods of a region; or the command is
+        `start-single-node`.
+      inconclusive: >-
+        A StatefulSet is missing or unreadable, its command could not be parsed, or the list is computed when the pod
+        starts.
+    remedy: >-
+      Check `database.replicas`, `database.namespaces` and `database.service` in the environment file. If the file is
+      correct, list at least two pods of every region in each StatefulSet's `--join`.
     layer: sql
     causes: [database-outage]
     explains: [database-node-down, DB-FORM-002]
     depends_on: [DB-FORM-001]
 
   DB-FORM-008:
-    title: Every live database node advertises its full name.
+    title: Every live database node advertises its pod's FQDN and the SQL port.
     severity: critical
     needs: [database]
+    method:
+      observation: Reads the advertised addresses from the membership list. Replaced nodes are ignored.
+      met: Every node advertises a distinct planned name, `POD.SERVICE.NAMESPACE.svc.cluster.local`, with the SQL port.
+      violated: A node advertises another host or port, or two nodes that are not dead advertise the same address.
+      inconclusive: The list could not be read, or a node is not in gossip.
+    remedy: >-
+      Check `database.namespaces` and `database.service` in the environment file. If the file is correct, start the
+      nodes with `--advertise-host $(hostname -f)` and set the StatefulSet's `serviceName` to the headless Service.
     layer: sql
     causes: [database-outage]
     explains: [database-node-down]
@@ -79,6 +171,15 @@ requirements:
     title: All live database nodes run the same version, from the same pinned image.
     severity: critical
     needs: [database]
+    method:
+      observation: >-
+        Reads the version of every node that was not replaced, and the database image of every StatefulSet and pod. No
+        registry is queried.
+      met: All versions are equal. All images are equal and have a digest or a tag other than `latest`.
+      violated: >-
+        Versions or images differ, an image is not pinned, or a `cockroachdb/cockroach` tag lacks its leading `v`.
+      inconclusive: Nodes, StatefulSets or pods could not be read, or a node that is not dead reports no version.
+    remedy: Use the same image tag or digest in every region, and complete any rolling upgrade.
     layer: sql
     causes: [database-outage]
     # A pod with a nonexistent image does not start.
@@ -89,6 +190,15 @@ requirements:
     title: Every live database node has a healthy connection to every other, or to the primary if there is one.
     severity: blocker
     needs: [database]
+    method:
+      observation: >-
+        Reads the heartbeat latencies in `crdb_internal.kv_node_status`, or the WAL senders that Patroni reports for the
+        primary. Replaced nodes are ignored.
+      met: Every node reports a latency to every other node, or every standby is streaming from the primary.
+      violated: A node lists a peer without a latency, or a standby is not streaming.
+      inconclusive: >-
+        The status could not be read, a connection is not reported, or Patroni does not have exactly one primary.
+    remedy: Check routes, network policy and certificates between the two regions, in the direction of the finding.
     layer: sql
     symptom_of: [database-degraded]
     causes: [database-outage]
@@ -96,9 +206,19 @@ requirements:
     depends_on: [DB-FORM-001]
 
   DB-FORM-011:
-    title: A row committed in one region is read at once in the others.
+    title: A row committed in one region is immediately visible in the others.
     severity: blocker
     needs: [database]
+    method:
+      observation: >-
+        Inserts a row into a temporary table from each region and, once the commit is acknowledged, reads it once from
+        every other region. Follower reads are disabled.
+      met: Every read returns the row.
+      violated: A read succeeds but does not return the row.
+      inconclusive: The table could not be created, or a write or read failed.
+    remedy: >-
+      Check that all regions reach the same database cluster (DB-FORM-002), and that no proxy, cache or asynchronous
+      replica serves the reads.
     layer: sql
     symptom_of: [sql-errors, DB-FORM-012]
     causes: [database-outage]
@@ -108,15 +228,33 @@ requirements:
     title: Clients in every region can read and write.
     severity: blocker
     needs: [database]
+    method:
+      observation: >-
+        Opens an SQL session from every region, inserts a row into a temporary table and reads the rows of the other
+        regions.
+      met: A read and a write succeed from every region.
+      violated: A region's clients cannot connect, or all their reads or writes fail.
+      inconclusive: >-
+        A region's reads or writes were not attempted, for example because CockroachDB did not create the temporary
+        database.
+    remedy: Check that enough nodes are live for a quorum and that they are reachable from the client's region.
     layer: sql
     symptom_of: [sql-errors]
     causes: [database-outage]
     depends_on: [DB-FORM-001]
 
   DB-FORM-013:
-    title: In steady state no range lacks replicas or is unavailable.
+    title: In steady state no range is under-replicated or unavailable.
     severity: critical
     needs: [database]
+    method:
+      observation: >-
+        Reads `ranges_underreplicated` and `ranges_unavailable` from every pod's `/_status/vars`, or else from
+        `crdb_internal.kv_store_status`. Not applicable to the PostgreSQL stand-in.
+      met: Both metrics are 0 on every node.
+      violated: A range is unavailable, or is under-replicated while no range has a learner replica.
+      inconclusive: A live node's metrics are missing, or ranges are under-replicated during rebalancing.
+    remedy: Restore the dead nodes, check free disk space, and wait for up-replication to finish.
     layer: sql
     symptom_of: [database-degraded]
     causes: [database-outage]
@@ -124,9 +262,24 @@ requirements:
     depends_on: [DB-FORM-001]
 
   DB-FORM-014:
-    title: All data has replicas in three regions (all, if fewer), and can lose any one unless its goal is zone.
+    title: All data has replicas in three regions (all, if fewer) and can lose any one unless its survival goal is zone.
     severity: critical
     needs: [database]
+    method:
+      observation: >-
+        Reads the replicas and localities of every range, waiting up to a minute for rebalancing. A PostgreSQL instance
+        is one unit whose voters are the primary and the synchronous standbys.
+      met: >-
+        Every range spans at least three regions, or all if there are fewer, and keeps a majority of its voters without
+        any one region. Non-system ranges that hold only databases with the goal `zone` need no such majority.
+        PostgreSQL needs one surviving voter.
+      violated: >-
+        A range spans too few regions or loses quorum with one, or PostgreSQL commits do not require a synchronous
+        standby.
+      inconclusive: The placement or a needed survival goal could not be read, or a range still has learner replicas.
+    remedy: >-
+      Give every node a `region` locality tier, check `num_replicas` and `constraints` in the zone configurations, and
+      wait for rebalancing. With Patroni, enable `synchronous_mode` and `synchronous_mode_strict`.
     layer: sql
     symptom_of: [database-degraded, DB-FORM-003]
     causes: [failover-failure]
@@ -137,21 +290,49 @@ requirements:
     severity: normal
     level: should
     needs: [database-workload]
+    method:
+      observation: Reads `spec.nodeName` of every database pod. Unscheduled pods are ignored.
+      met: Every node runs at most one database pod.
+      violated: A node runs several database pods.
+      inconclusive: A region's pods could not be listed or do not exist, or no pod is scheduled.
+    remedy: Add pod anti-affinity on `kubernetes.io/hostname`, and provide at least as many nodes as database pods.
     layer: hygiene  # matters only when a node fails
 
   DB-FORM-016:
-    title: A default storage class exists, all database volumes are bound, and stores have the planned size, if any.
+    title: A default StorageClass exists, all database volumes are bound, and stores have the planned size, if any.
     severity: critical
     needs: [database-workload]
+    method:
+      observation: >-
+        Reads every cluster's StorageClasses and the PersistentVolumeClaims of the planned pods. The store volumes
+        follow from `--store` and the mounts; if they cannot be determined, every claim counts as a store.
+      met: >-
+        Every cluster has a default StorageClass, every pod has a store claim, and all claims are Bound. If
+        `database.storage` is set, store claims request exactly that size and have at least that capacity.
+      violated: A default StorageClass or store claim is missing, a claim is not Bound, or a store has the wrong size.
+      inconclusive: StorageClasses or claims could not be listed.
+    remedy: >-
+      Check `database.storage` in the environment file. If the file is correct, mark one StorageClass as the default and
+      read the provisioner's events with `kubectl describe pvc`.
     layer: sql
     causes: [database-outage]
     # The pods cannot start.
     explains: [database-node-down, pod-records-missing]
 
   DB-FORM-017:
-    title: The nodes have room for what the database pods request.
+    title: The nodes have allocatable CPU and memory for the requests of all planned database pods.
     severity: critical
     needs: [database-workload]
+    method:
+      observation: >-
+        Subtracts the requests of other pods from the allocatable resources of every node that taints, cordons and
+        `nodeSelector` allow. Affinity is ignored. The pod size is the largest request of the region's database pods, or
+        else `database.cpu` and `database.memory`.
+      met: >-
+        `database.replicas` pods fit in every region, possibly several per node. Pods without requests produce a remark.
+      violated: Fewer pods fit in a region.
+      inconclusive: Pods or nodes could not be listed, or a region has no eligible node.
+    remedy: Add nodes, use a larger instance type, or lower the requests in the StatefulSet.
     layer: sql
     causes: [database-outage]
     # The pods cannot start.
@@ -161,6 +342,16 @@ requirements:
     title: SQL is reachable in every region, at the public Service or at the declared address.
     severity: critical
     needs: [database]
+    method:
+      observation: >-
+        Logs in at `database.public_service` from a probe pod of the same region, or at the region's entry in
+        `database.access.addresses` from the runner.
+      met: A database node serves the session in every region. A node of another region produces a remark.
+      violated: The connection, the login or the first queries fail in a region.
+      inconclusive: A region was not probed, or the tunnel to its probe pod failed.
+    remedy: >-
+      Check `database.public_service` and `database.access` in the environment file. If the file is correct, inspect the
+      Service's EndpointSlices and the log of a backend pod.
     layer: sql
     symptom_of: [database-degraded]
     causes: [database-outage]
@@ -168,24 +359,53 @@ requirements:
     depends_on: [DB-FORM-001]
 
   DB-FORM-019:
-    title: Every database pod answers its health address over HTTPS.
+    title: The liveness and readiness endpoints of every database pod return 200 over HTTPS.
     severity: normal
     needs: [database]
+    method:
+      observation: >-
+        Requests `/health` and `/health?ready=1` (Patroni's `/liveness` and `/readiness`) on the console port of every
+        planned pod from its own region, verifying the certificate against the planned CA.
+      met: Every request returns 200.
+      violated: A request returns another status, fails TLS verification or gets no response.
+      inconclusive: A planned pod was not probed.
+    remedy: >-
+      For status 503, check in the pod's log whether the node is starting, is draining or has lost quorum. Without a
+      response, check DNS, network policy and the console certificate (SEC-TLS-002).
     layer: sql
     symptom_of: [database-degraded]
     causes: [database-outage]
     depends_on: [DB-FORM-001]
 
   DB-FORM-020:
-    title: In every region, a disruption budget allows at most one database pod to be evicted at a time.
+    title: In every region, a PodDisruptionBudget allows at most one database pod to be evicted at a time.
     severity: normal
     needs: [database-workload]
+    method:
+      observation: >-
+        Matches the PodDisruptionBudgets of the database's namespaces against its pods, and computes the disruptions
+        allowed when all pods are healthy. Percentages round up.
+      met: >-
+        Exactly one budget selects each pod and allows at most one disruption. A budget that allows none produces a
+        remark.
+      violated: A pod has no budget or several, or its budget allows more than one disruption.
+      inconclusive: Budgets or pods could not be listed, or a region has no database pod.
+    remedy: >-
+      Apply one PodDisruptionBudget (`policy/v1`) with `maxUnavailable: 1` that selects the database's pods.
     layer: hygiene
 
   DB-FORM-021:
     title: Every cluster has its planned database namespace, and none that is planned only for other regions.
     severity: critical
     needs: [database-workload]
+    method:
+      observation: Looks up the database namespaces of all regions in every cluster.
+      met: Every cluster has its own database namespace and no differently named one of another region.
+      violated: A cluster lacks its namespace or has that of another region.
+      inconclusive: A cluster's namespaces could not be read.
+    remedy: >-
+      Check `database.namespaces` in the environment file. If the file is correct, create each namespace in its own
+      cluster. Delete it from the other clusters after confirming that nothing in it is needed.
     layer: sql
     causes: [database-outage]
     # The pods cannot start.
@@ -195,6 +415,17 @@ requirements:
     title: Clock offsets stay below 80 % of the database's maximum, or below the clock offset budget if it has none.
     severity: critical
     needs: [database]
+    method:
+      observation: >-
+        Reads every node's mean clock offset from its peers (`clock_offset_meannanos`) and the smallest `--max-offset`,
+        500 ms by default. For PostgreSQL, samples every member's clock over SQL.
+      met: >-
+        Every absolute offset is below 80 % of `--max-offset`, the point at which CockroachDB shuts a node down, or
+        below `budgets.clock_offset` for PostgreSQL.
+      violated: An offset reaches the limit.
+      inconclusive: >-
+        `--max-offset` or the offset of a node that is not dead is unknown.
+    remedy: Run chrony or another NTP client on the node, with the same time source as the other nodes.
     layer: sql
     causes: [database-outage]
     # A node with too large a clock offset shuts down.
@@ -202,8 +433,18 @@ requirements:
     depends_on: [DB-FORM-001]
 
   DB-FORM-023:
-    title: Role bindings of the database name the namespace it really runs in.
+    title: Role bindings of the database's ServiceAccount name the namespace in which the database runs.
     severity: minor
     level: should
     needs: [database-workload]
+    method:
+      observation: >-
+        Reads the RoleBindings of the database's namespaces and the ClusterRoleBindings that name
+        `database.service_account`. Only subjects named like the planned or the actual ServiceAccount are examined.
+      met: Every such subject has the region's database namespace.
+      violated: Such a subject has another namespace or none.
+      inconclusive: Bindings or StatefulSets could not be listed, or no binding names the ServiceAccount.
+    remedy: >-
+      Check `database.namespaces` and `database.service_account` in the environment file. If the file is correct,
+      correct `subjects[].namespace` in the binding.
     layer: hygiene

@@ -1,4 +1,4 @@
-"""Formation: what clients in each region get from the database."""
+"""Check SQL and health endpoint access from every region."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from analysis.formation.client_access import judge_crossings, judge_entrances, j
 
 
 @pytest.mark.requirement("DB-FORM-011")
-def test_rows_cross_regions_at_once(plan, facts, require):
+def test_read_after_write_across_regions(plan, facts, require):
     require(judge_crossings(plan, facts.database))
 
 
@@ -16,10 +16,10 @@ def test_every_region_reads_and_writes(plan, facts, require):
 
 
 @pytest.mark.requirement("DB-FORM-018")
-def test_sql_answers_at_the_public_service(plan, facts, require):
+def test_sql_endpoints_are_reachable(plan, facts, require):
     require(judge_entrances(plan, facts.database))
 
 
 @pytest.mark.requirement("DB-FORM-019")
-def test_pods_answer_their_health_address(plan, facts, require):
+def test_health_endpoints_return_200(plan, facts, require):
     require(judge_health(plan, facts.database))

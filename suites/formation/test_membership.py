@@ -1,4 +1,4 @@
-"""Formation: whether all nodes have found each other, and know where they are."""
+"""Check the database's membership, start flags, inter-node connections and clocks."""
 
 import pytest
 
@@ -27,12 +27,12 @@ def test_all_nodes_belong_to_one_database(plan, facts, require):
 
 
 @pytest.mark.requirement("DB-FORM-003")
-def test_nodes_state_their_region(plan, facts, require):
+def test_localities_match_regions(plan, facts, require):
     require(judge_localities(plan, facts.database))
 
 
 @pytest.mark.requirement("DB-FORM-005")
-def test_a_second_init_is_turned_down(facts, require):
+def test_second_init_is_rejected(facts, require):
     require(judge_initialised_once(facts.database))
 
 
@@ -47,7 +47,7 @@ def test_join_lists_cover_all_regions(plan, facts, require):
 
 
 @pytest.mark.requirement("DB-FORM-008")
-def test_nodes_advertise_their_full_names(plan, facts, require):
+def test_nodes_advertise_fqdn(plan, facts, require):
     require(judge_advertised_names(plan, facts.database))
 
 
@@ -62,5 +62,5 @@ def test_every_node_is_connected_to_every_other(plan, facts, require):
 
 
 @pytest.mark.requirement("DB-FORM-022")
-def test_clock_offsets_are_far_from_the_limit(plan, facts, require):
+def test_clock_offsets_are_below_limit(plan, facts, require):
     require(judge_clock_offsets(plan, facts.database))

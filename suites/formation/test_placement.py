@@ -1,4 +1,4 @@
-"""Formation: whether the data lies so that a region can be lost."""
+"""Check that replica placement tolerates the loss of a region."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from analysis.formation.placement import judge_counts, judge_spread, judge_zone_
 
 
 @pytest.mark.requirement("DB-FORM-013")
-def test_no_range_lacks_replicas(facts, require):
+def test_no_range_is_under_replicated(facts, require):
     require(judge_counts(facts.database))
 
 
@@ -16,5 +16,5 @@ def test_replicas_are_spread_over_the_regions(plan, facts, require):
 
 
 @pytest.mark.requirement("DB-SURV-012")
-def test_databases_that_cannot_lose_a_region_are_reported(plan, facts, require):
+def test_survival_goals(plan, facts, require):
     require(judge_zone_goals(plan, facts.database))

@@ -1,4 +1,4 @@
-"""Formation: what Kubernetes has made of the database."""
+"""Check the database's Kubernetes objects."""
 
 import pytest
 
@@ -18,7 +18,7 @@ def test_stateful_sets_have_all_pods_ready(plan, facts, require):
 
 
 @pytest.mark.requirement("DB-FORM-015")
-def test_pods_are_on_nodes_of_their_own(plan, facts, require):
+def test_pods_run_on_separate_nodes(plan, facts, require):
     require(judge_pods_apart(plan, facts.workloads))
 
 
@@ -28,12 +28,12 @@ def test_volumes_are_bound_at_their_planned_size(plan, facts, require):
 
 
 @pytest.mark.requirement("DB-FORM-017")
-def test_nodes_have_room_for_the_pods(plan, facts, require):
+def test_nodes_have_capacity(plan, facts, require):
     require(judge_room(plan, facts.workloads))
 
 
 @pytest.mark.requirement("DB-FORM-020")
-def test_one_pod_at_a_time_may_go(plan, facts, require):
+def test_disruption_budget_limits_evictions(plan, facts, require):
     require(judge_disruption_budget(plan, facts.workloads))
 
 

@@ -1,1 +1,1 @@
-"""TLS: who shows which certificate, who holds which key, and who is let in."""
+"""SEC-TLS: the database's certificates, private keys and client authentication."""

@@ -5,9 +5,20 @@ depends_on: [NET-UNDR-006, SEC-TLS-009]
 
 requirements:
   SEC-TLS-001:
-    title: The SQL port turns plaintext away and insists on TLS.
+    title: The SQL port rejects logins without TLS.
     severity: blocker
     needs: [database]
+    method:
+      observation: >-
+        Sends a plaintext startup message to every database pod from every region. A control login with
+        `database.access` runs before and after.
+      met: Every plaintext login is rejected, and every control login succeeds.
+      violated: A pod accepts a plaintext login or requests a password without TLS.
+      inconclusive: >-
+        A control login failed, an attempt failed for a reason unrelated to authentication, or a region was not probed.
+    remedy: >-
+      Start CockroachDB with `--certs-dir` and without `--insecure` or `--accept-sql-without-tls`. For PostgreSQL, allow
+      only `hostssl` connections in `pg_hba.conf`.
     layer: tls
     affects_service: false
     symptom_of: [database-listener-down]
@@ -16,9 +27,17 @@ requirements:
     depends_on: [DB-FORM-001]
 
   SEC-TLS-002:
-    title: The console port speaks HTTPS with a certificate of the cluster's authority.
+    title: The console port presents a certificate from the planned CA and serves no metrics over plain HTTP.
     severity: critical
     needs: [database-workload]
+    method:
+      observation: >-
+        Performs a TLS handshake with every pod's console port from the other regions, and requests `/_status/vars`
+        (Patroni's `/metrics`) over plain HTTP from every region.
+      met: Every chain leads to a planned CA, and every plain request is redirected, rejected or disconnected.
+      violated: A chain leads to another CA, the handshake fails without a certificate, or the plain request is served.
+      inconclusive: A TCP connection failed, a plain request got no response, or a region was not probed.
+    remedy: Enable TLS on the console port, with the node certificate or a `ui.crt` from the same CA.
     layer: tls
     symptom_of: [database-listener-down]
     # The HTTP port carries no SQL.
@@ -29,37 +48,95 @@ requirements:
     title: The node and client Secrets of all regions hold exactly the planned CA certificates.
     severity: blocker
     needs: [database-workload]
+    method:
+      observation: >-
+        Compares `ca.crt` in `database.node_secret` and `database.client_secret` with `database.access.ca_file` by
+        SHA-256 fingerprint. Without `database.access`, the first region's node Secret is the reference.
+      met: Every `ca.crt` has exactly the certificates of the reference.
+      violated: A `ca.crt` lacks a planned certificate or has an additional one.
+      inconclusive: Secrets could not be read, or a region has no `ca.crt`.
+    remedy: >-
+      Check `database.access.ca_file` and `database.node_secret` in the environment file. If the file is correct, issue
+      the certificates of all regions from one CA. During a CA rotation, put both CA certificates in every bundle.
     layer: tls
     causes: [database-outage]
     # An untrusted certificate fails every handshake.
     explains: [SEC-TLS-002, SEC-TLS-005]
 
   SEC-TLS-004:
-    title: A region's node certificates carry all the names planned for that region.
+    title: A region's node certificates have all the SANs planned for that region.
     severity: critical
     needs: [database-workload]
+    method:
+      observation: >-
+        Reads the certificate in `database.node_secret` and any different one that a pod serves on the SQL port.
+      met: >-
+        Every certificate has `localhost`, an IPv4 loopback address, and both `PUBLIC_SERVICE` and `*.SERVICE` in three
+        forms (bare, with `.NAMESPACE` and with `.NAMESPACE.svc.cluster.local`).
+      violated: One of these eight SANs is missing.
+      inconclusive: Secrets could not be read, or a region has no node certificate.
+    remedy: >-
+      Check `database.namespaces`, `database.service` and `database.public_service` in the environment file. If the file
+      is correct, reissue the certificate with all SANs, using `cockroach cert create-node`.
     layer: tls
     causes: [database-outage]
 
   SEC-TLS-005:
-    title: The name that each database pod advertises is in the certificate that it serves.
+    title: The SANs of the certificate that each database pod serves match the pod's FQDN.
     severity: critical
     needs: [database-workload]
+    method:
+      observation: >-
+        Performs TLS handshakes with every pod's SQL and console ports from the other regions, verifying the pod's FQDN.
+      met: >-
+        A DNS SAN of every leaf certificate matches the FQDN (RFC 6125). Failures due to issuer, validity period or key
+        usage are left to other requirements.
+      violated: No SAN matches, or verification fails for a reason other than those three.
+      inconclusive: A port presented no certificate, or a region was not probed.
+    remedy: >-
+      Check `database.namespaces` and `database.service` in the environment file. If the file is correct, reissue the
+      region's node certificate with the SAN `*.SERVICE.NAMESPACE.svc.cluster.local`.
     layer: tls
     symptom_of: [database-listener-down, SEC-TLS-004]
     causes: [database-outage]
     depends_on: [DB-FORM-001]
 
   SEC-TLS-006:
-    title: Every region has node certificates of its own that do not pass for another region's names.
+    title: No two regions share a node key, and no node certificate is valid for another region's names.
     severity: critical
     needs: [database-workload]
+    method:
+      observation: >-
+        Compares the public keys and SANs of the node certificates in Secrets and on SQL ports. Also performs a
+        handshake with every pod from each other region, verifying a pod name of the client's region.
+      met: >-
+        Keys differ between regions, no SAN matches a namespace-qualified pod or public Service name of another region,
+        and all those handshakes fail verification.
+      violated: Regions share a key, a SAN matches another region's name, or such a handshake is verified.
+      inconclusive: >-
+        Secrets could not be read, a region has no node certificate, or a handshake was not attempted or yielded no
+        certificate.
+    remedy: >-
+      Check `database.namespaces` in the environment file. If the file is correct, issue a separate key and certificate
+      for each region, with only that region's SANs.
     layer: tls
 
   SEC-TLS-007:
-    title: Node and client certificates carry the subject and the usages that the database asks for.
+    title: Node and client certificates have the common names and extended key usages that the database requires.
     severity: critical
     needs: [database-workload]
+    method:
+      observation: >-
+        Reads the leaf certificates in `database.node_secret` and `database.client_secret`, except `ca.crt` and
+        `ui.crt`. A certificate without an extended key usage extension allows all usages.
+      met: >-
+        The node certificate has CN `node`, serverAuth and clientAuth. Client certificates have clientAuth, and CN
+        `root` in the client Secret or CN `USER` as `client.USER.crt` in the node Secret.
+      violated: A common name differs, or a usage is missing.
+      inconclusive: Secrets could not be read, or a region has no node certificate.
+    remedy: >-
+      Check `database.node_secret` and `database.client_secret` in the environment file. If the file is correct, reissue
+      the certificates with `cockroach cert create-node` and `cockroach cert create-client root`.
     layer: tls
     causes: [database-outage]
 
@@ -67,21 +144,49 @@ requirements:
     title: No CA private key is in a Secret of the database's namespaces or among the keys mounted in its pods.
     severity: blocker
     needs: [database-workload]
+    method:
+      observation: >-
+        Fingerprints the PEM private keys in all Secrets of the database's namespaces and in its pods' mounts. Mounts
+        are searched two levels deep, except persistent volumes, hidden files and files over 64 KiB.
+      met: No key belongs to a planned CA or to a CA certificate in those Secrets.
+      violated: A key belongs to such a CA.
+      inconclusive: >-
+        A Secret, file or key could not be read, or a region has no mounted file or no private key in any Secret.
+    remedy: Remove the key immediately and rotate the CA. Anyone who has read the key can impersonate any node or user.
     layer: hygiene
 
   SEC-TLS-009:
-    title: Each region's namespace has the secrets of the database's node and root client.
+    title: Every region's database namespace has complete node and root client Secrets.
     severity: critical
     needs: [database-workload]
+    method:
+      observation: Reads `database.node_secret` and `database.client_secret` in every region.
+      met: >-
+        Each Secret has `ca.crt` and a matching certificate and key, named `node.*` and `client.root.*` respectively, or
+        `tls.*`.
+      violated: A Secret or entry is missing, or the key does not match the leaf certificate.
+      inconclusive: A region's Secrets could not be listed or parsed.
+    remedy: >-
+      Check `database.node_secret` and `database.client_secret` in the environment file. If the file is correct, create
+      the Secret from the CA certificate and the key pair with `kubectl create secret generic`.
     layer: tls
     causes: [database-outage]
     # The pods cannot start.
     explains: [database-node-down, pod-records-missing]
 
   SEC-TLS-010:
-    title: Mounted keys can be read by their owner alone.
+    title: Mounted private keys grant no permissions to group or others.
     severity: normal
     needs: [database-workload]
+    method:
+      observation: >-
+        Runs `stat` in every database pod on the mounted files that contain a PEM private key, as found for SEC-TLS-008.
+      met: No key file has a group or other permission bit.
+      violated: A key file has such a bit. This includes mode 0440, which an `fsGroup` causes.
+      inconclusive: A pod's files could not be read, or no key was found in a region.
+    remedy: >-
+      Set `defaultMode: 0400` (decimal 256) on the Secret volume. If the pod has an `fsGroup`, remove it or copy the
+      keys with an init container.
     layer: hygiene
 
   SEC-TLS-011:
@@ -89,12 +194,33 @@ requirements:
     severity: normal
     level: should
     needs: [database-workload]
+    method:
+      observation: >-
+        Compares the private keys mounted in database pods with the non-CA certificates that have CN `root` or are in
+        `database.client_secret`.
+      met: No mounted key matches such a certificate or is named `client.root.key`.
+      violated: A mounted key matches or has that name.
+      inconclusive: >-
+        Secrets or files could not be read, a region has no mounted key, or there is no root certificate to compare an
+        unidentified key with.
+    remedy: >-
+      Remove `client.root.key` from the Secrets that database pods mount, and run `cockroach init` from a client pod.
     layer: hygiene
 
   SEC-TLS-012:
-    title: Every certificate in the database's Secrets and at its ports is valid now and for the planned time ahead.
+    title: Every certificate in the database's Secrets and on its ports is valid and has the planned remaining lifetime.
     severity: critical
     needs: [database-workload]
+    method:
+      observation: >-
+        Reads the validity period of the planned CAs, of all certificates in the Secrets of the database's namespaces,
+        and of the chains that its pods present.
+      met: >-
+        Every certificate is valid at the time of observation and for `budgets.certificate` (default 30 days)
+        afterwards.
+      violated: A certificate is not yet valid, has expired, or expires within that period.
+      inconclusive: Secrets could not be read, handshakes were not attempted, or a region's Secrets have no certificate.
+    remedy: Renew the certificate, update its Secret, and send SIGHUP to the database processes to reload it.
     layer: tls
     causes: [database-outage]
     # An untrusted certificate fails every handshake.
@@ -102,25 +228,56 @@ requirements:
     depends_on: [DB-FORM-001]
 
   SEC-TLS-013:
-    title: The declared SQL user cannot log in without credentials, or with a certificate of another CA.
+    title: The declared SQL user cannot log in without credentials, or with a certificate from an untrusted CA.
     severity: blocker
     needs: [database]
+    method:
+      observation: >-
+        Attempts TLS logins as `database.access.user` at every pod from every region, without credentials and with a
+        certificate from a CA that has the planned CA's subject but another key. A control login with `database.access`
+        runs before and after.
+      met: All these logins are rejected, and every control login succeeds.
+      violated: A pod accepts one of them.
+      inconclusive: >-
+        A control login failed, an attempt failed for a reason unrelated to authentication, or a region was not probed.
+    remedy: >-
+      Remove `trust` rules from `server.host_based_authentication.configuration` or `pg_hba.conf`, so that every user
+      needs a certificate or password from every address.
     layer: tls
     affects_service: false
     symptom_of: [database-listener-down]
     depends_on: [DB-FORM-001]
 
   SEC-TLS-014:
-    title: The demonstration users of the guides cannot log in with their published password.
+    title: The demo users of public tutorials cannot log in with their published password.
     severity: critical
     needs: [database]
+    method:
+      observation: >-
+        Attempts logins as `craig` and `cockroach` with the tutorials' password at every pod from every region. A
+        control login with `database.access` runs before and after.
+      met: All these logins are rejected, and every control login succeeds.
+      violated: A pod accepts one of them.
+      inconclusive: >-
+        A control login failed, an attempt failed for a reason unrelated to authentication, or a region was not probed.
+    remedy: Remove the user with `DROP USER`, or change its password.
     layer: hygiene
     depends_on: [DB-FORM-001]
 
   SEC-TLS-015:
-    title: A node with a certificate of another authority is not let in.
+    title: Inter-node mTLS rejects a node certificate from an untrusted CA.
     severity: critical
     needs: [database]
+    method:
+      observation: >-
+        Presents a certificate with CN `node` from an untrusted CA to every pod from every region, over HTTP/2 as for
+        CockroachDB's RPC or in a PostgreSQL replication login. A control login with `database.access` runs before and
+        after.
+      met: Every such connection is rejected, and every control login succeeds.
+      violated: A pod responds with HTTP/2 SETTINGS or status 200, or accepts the replication login.
+      inconclusive: >-
+        A control login failed, an attempt failed for a reason unrelated to authentication, or a region was not probed.
+    remedy: Require client certificates on inter-node connections, and trust only the planned CA.
     layer: tls
     affects_service: false
     symptom_of: [database-listener-down]

@@ -1,4 +1,4 @@
-"""TLS at the database's entrances: what they present, and whom they let in."""
+"""Check TLS and client authentication on the database's ports."""
 
 import pytest
 
@@ -13,30 +13,30 @@ from analysis.tls.authentication import (
 
 
 @pytest.mark.requirement("SEC-TLS-001")
-def test_plaintext_is_turned_away(plan, facts, require):
+def test_plaintext_is_rejected(plan, facts, require):
     require(judge_plaintext(plan, facts.tls))
 
 
 @pytest.mark.requirement("SEC-TLS-002")
-def test_the_console_speaks_https(plan, facts, require):
+def test_console_requires_https(plan, facts, require):
     require(judge_console(plan, facts.tls))
 
 
 @pytest.mark.requirement("SEC-TLS-005")
-def test_advertised_names_are_in_the_certificates_served(plan, facts, require):
+def test_served_certificates_match_fqdn(plan, facts, require):
     require(judge_names_served(plan, facts.tls))
 
 
 @pytest.mark.requirement("SEC-TLS-013")
-def test_nobody_logs_in_without_credentials(plan, facts, require):
+def test_login_requires_credentials(plan, facts, require):
     require(judge_credentials(plan, facts.tls))
 
 
 @pytest.mark.requirement("SEC-TLS-014")
-def test_published_passwords_open_nothing(plan, facts, require):
+def test_published_passwords_are_rejected(plan, facts, require):
     require(judge_demonstration_users(plan, facts.tls))
 
 
 @pytest.mark.requirement("SEC-TLS-015")
-def test_foreign_nodes_are_turned_away(plan, facts, require):
+def test_untrusted_nodes_are_rejected(plan, facts, require):
     require(judge_foreign_node(plan, facts.tls))

@@ -64,7 +64,7 @@ def rows_queued() -> Fault:
         "database-rows-queued",
         "rows are acknowledged before they are in their table, and wait in a queue",
         "DB-FORM-011",
-        "crossings",  # the table that verifiers write to in one region and read in another
+        "small_rows",  # the table that verifiers write to in one region and read in another
         "BEFORE INSERT",
         "RETURN NULL;",
     )

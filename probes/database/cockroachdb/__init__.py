@@ -1,4 +1,4 @@
-"""CockroachDB: what is asked of it, release by release, and the facts in its answers."""
+"""The database adapter for CockroachDB."""
 
 from probes.database.cockroachdb.adapter import CockroachDB, connect
 

@@ -1,4 +1,4 @@
-"""The adapter: sessions in every region, and everything that the database tells of itself."""
+"""Open SQL sessions to CockroachDB from every region and collect the cluster's status."""
 
 from __future__ import annotations
 
@@ -37,46 +37,40 @@ from probes.database.workload import DATABASE, TABLES, openings
 T = TypeVar("T")
 
 ASK_WITHIN = timedelta(seconds=20)
-"""For a statement that tells about the database; those that read where all ranges are take their time."""
+"""Client-side timeout of status queries. Listing all ranges is slow."""
 
 GIVES_UP = timedelta(seconds=15)
-"""After so long the database itself leaves such a statement."""
 
 CHANGE_WITHIN = timedelta(minutes=1)
-"""For a change of a database's regions, which is a job that all nodes have to follow."""
+"""Changing a database's regions is a schema change job that involves every node."""
 
 CONNECT_WITHIN = timedelta(seconds=10)
 HOST_PATIENCE = timedelta(seconds=3)
-"""For so long a client waits for one host before it tries the next."""
+"""A client tries the next host after this time."""
 
 SYSTEM_DATABASE = "defaultdb"
 DECLINED = frozenset({"XXC01", "XXC02", "42602", "22023"})
-"""SQLSTATEs that turn the survival goal of a region down: a licence is missing, or one of three regions.
+"""SQLSTATEs that reject SURVIVE REGION FAILURE: no licence, or fewer than three regions.
 
-Any other error tells nothing of it: rights may be missing, or time.
+Other errors, such as missing privileges or timeouts, are inconclusive.
 """
 
 VOTERS = 5
-"""Of each range that is to survive the loss of a region, where there are as many nodes."""
+"""Voters per range under SURVIVE REGION FAILURE, given enough nodes."""
 
 PLACED_WITHIN = timedelta(minutes=5)
-"""For the replicas of a new database; nodes go through all their ranges before they come to those."""
+"""Up-replication of a new database can take a full scan of each node's ranges."""
 
 TOLD = ("regions", "nodes", "links", "placement", "goals", "zones", "maximum_offset")
-TRIED = ("crossings", "large_rows", "accepts_region")
-"""Parts of the facts that take a session, and those that take a database of our own as well."""
+TRIED = ("cross_region_reads", "large_rows", "accepts_region")
+"""The fact fields that need an SQL session, and those that also need a temporary database."""
 
 LIMITS = Limits(failover=timedelta(seconds=30), settle=timedelta(minutes=15), give_up=timedelta(seconds=10))
-"""Losses have been seen to take 3 to 20 s, by release and kind."""
+"""Reported failover times are 3 to 20 s, depending on release and failure mode."""
 
 
 class CockroachDB:
-    """A CockroachDB over several regions, by SQL and HTTPS.
-
-    Args:
-        fleet: the environment; its plan has the database, and its access says how to log in.
-        dialer: how connections get into regions.
-    """
+    """The `DatabaseAdapter` for CockroachDB, over SQL and HTTPS."""
 
     engine = COCKROACHDB
     limits = LIMITS
@@ -96,105 +90,107 @@ class CockroachDB:
     # --- sessions ---------------------------------------------------------------------------------------------------
 
     def connect(self, region: str, *, within: timedelta) -> SqlSession:
-        """See `Database.connect`: at the region's own entrance first, then at the others' pods."""
-        end = time.monotonic() + within.total_seconds()
-        problems: list[SessionError] = []
+        """Connect to the region's public Service, falling back to pods of other regions."""
+        deadline = time.monotonic() + within.total_seconds()
+        errors: list[SessionError] = []
         for host in self._hosts(region):
-            left = timedelta(seconds=end - time.monotonic())
-            if problems and left <= timedelta(0):
+            remaining = timedelta(seconds=deadline - time.monotonic())
+            if errors and remaining <= timedelta(0):
                 break
             try:
-                return self._session(region, host, DATABASE, min(left, HOST_PATIENCE))
+                return self._session(region, host, DATABASE, min(remaining, HOST_PATIENCE))
             except SessionError as error:
-                problems.append(error)
-        raise problems[0]
+                errors.append(error)
+        raise errors[0]
 
     def prepare(self, keys: Sequence[str]) -> str:
-        """See `Database.prepare`."""
-        declined = self._make_database()
+        """Recreate the workload database and wait for its up-replication."""
+        goal_error = self._make_database()
         with closing(self._anywhere(DATABASE)) as session:
             for table in TABLES:
                 session.query(table, within=ASK_WITHIN)
-            for opening in openings(keys):
-                session.query(opening.text, opening.values, within=ASK_WITHIN)
-            if declined:
-                return f"no survival goal keeps the workloads' data, only where its copies lie: {declined}"
+            for statement in openings(keys):
+                session.query(statement.text, statement.values, within=ASK_WITHIN)
+            if goal_error:
+                return (
+                    f"the workload database has no survival goal and relies on default replica placement: {goal_error}"
+                )
             try:
                 return self._await_voters(self._internals(session))
             except DatabaseError as error:
-                return f"nobody knows whether the workloads' data is kept in all regions yet: {error}"
+                return f"the replica placement of the workload database is unknown: {error}"
 
-    def _await_voters(self, ask: Ask) -> str:
-        """Wait until the workloads' data lies as its goal demands, which nodes see to only after it was made.
+    def _await_voters(self, query: Ask) -> str:
+        """Wait for up-replication of the workload database; return a warning on timeout.
 
-        Until then it has fewer voters, and for moments an even number, of which one region may hold half.
+        Until then a range has fewer voters, briefly an even number, of which one region may hold half.
         """
-        release, wanted = _release(ask), VOTERS if len(self._regions) * self._plan.replicas >= VOTERS else 3
+        release, voters = _release(query), VOTERS if len(self._regions) * self._plan.replicas >= VOTERS else 3
 
-        def settled(placed: Iterable[Placement]) -> bool:
-            ours = [unit for unit in placed if DATABASE in unit.databases]
-            return bool(ours) and all(
-                not in_transit(unit) and sum(replica.voter for replica in unit.replicas) >= wanted for unit in ours
+        def settled(placements: Iterable[Placement]) -> bool:
+            ranges = [unit for unit in placements if DATABASE in unit.databases]
+            return bool(ranges) and all(
+                not in_transit(unit) and sum(replica.voter for replica in unit.replicas) >= voters for unit in ranges
             )
 
-        if settled(patiently(lambda: statements.placement(ask, release), settled, PLACED_WITHIN)):
+        if settled(patiently(lambda: statements.placement(query, release), settled, PLACED_WITHIN)):
             return ""
-        return f"after {PLACED_WITHIN.total_seconds():g} s the workloads' data had not got all its replicas yet"
+        return f"the workload database is still under-replicated after {PLACED_WITHIN.total_seconds():g} s"
 
     def clear(self) -> None:
-        """See `Database.clear`."""
+        """Drop the workload database."""
         with closing(self._anywhere(SYSTEM_DATABASE)) as session:
             session.query(f"DROP DATABASE IF EXISTS {DATABASE} CASCADE", within=CHANGE_WITHIN)
 
     def close(self) -> None:
-        """See `Database.close`."""
+        """Close the dialer."""
         self._dialer.close()
 
-    # --- its state --------------------------------------------------------------------------------------------------
+    # --- status -----------------------------------------------------------------------------------------------------
 
     def whole(self) -> str:
-        """See `Database.whole`."""
+        """Return "" if all planned nodes are live and all ranges fully replicated, or else the reason."""
         planned = len(self._regions) * self._plan.replicas
         try:
             with closing(self._anywhere(SYSTEM_DATABASE)) as session:
-                ask = self._internals(session)
-                live = sum(bool(node.live) for node in statements.nodes(ask, _now()))
+                query = self._internals(session)
+                live = sum(bool(node.live) for node in statements.nodes(query, _now()))
                 if live < planned:
                     return f"{live} of {planned} nodes are live"
-                counts, gaps = self._counts(ask)
+                counts, gaps = self._counts(query)
         except DatabaseError as error:
             return str(error)
         if gaps:
             return gaps[0].error
-        lacking = _lacking(counts)
-        return f"{lacking} ranges lack replicas" if lacking else ""
+        unhealthy = _lacking(counts)
+        return f"{unhealthy} ranges are under-replicated or unavailable" if unhealthy else ""
 
     def primary_region(self) -> str:
-        """See `Database.primary_region`: where the leases of the workloads' ranges are, or are meant to be."""
+        """Return the region with most of the workload's leases, or else its configured primary region."""
         try:
             with closing(self._anywhere(SYSTEM_DATABASE)) as session:
-                ask = self._internals(session)
+                query = self._internals(session)
                 with suppress(DatabaseError):
-                    leaders = [region for region in statements.leases(ask, _release(ask), DATABASE) if region]
+                    leaders = [region for region in statements.leases(query, _release(query), DATABASE) if region]
                     if leaders:
                         return max(leaders, key=leaders.count)
-                return next((goal.primary for goal in statements.goals(ask) if goal.database == DATABASE), "")
+                return next((goal.primary for goal in statements.goals(query) if goal.database == DATABASE), "")
         except DatabaseError:
             return ""
 
     def sight(self, region: str) -> Sequence[NodeSight]:
-        """See `Database.sight`."""
+        """Query the readiness endpoint of every pod in a region."""
         now = time.monotonic()
-        sights = []
+        samples = []
         for pod in self._pods():
             status, _ = self._console.status(region, pod, console.READY)
-            sights.append(NodeSight(now, region, pod, None if status is None else status == console.OK))
-        return sights
+            samples.append(NodeSight(now, region, pod, None if status is None else status == console.OK))
+        return samples
 
     def observe(self) -> DatabaseFacts:
-        """See `Database.observe`."""
+        """Collect the database facts."""
         health = self._health()
-        counts, measured, gaps = self._metrics()
+        counts, offsets, gaps = self._metrics()
         gateways = tuple(map(self._gateway, self._regions))
         facts = DatabaseFacts(COCKROACHDB, gateways=gateways, counts=counts, health=health)
         try:
@@ -203,64 +199,67 @@ class CockroachDB:
             gaps.append(Gap("", "the database", str(error), (*TOLD, *TRIED)))
             return replace(facts, gaps=tuple(gaps))
         with closing(session):
-            ask = self._internals(session)
-            release = _release(ask)
+            query = self._internals(session)
+            release = _release(query)
             if gaps:
-                counts, gaps = self._counts(ask)
+                counts, gaps = self._counts(query)
 
-            def tell(part: str, look: Callable[[], T], nothing: T) -> T:
+            def collect(part: str, read: Callable[[], T], default: T) -> T:
                 try:
-                    return look()
+                    return read()
                 except DatabaseError as error:
                     gaps.append(Gap("", part, str(error), (part,)))
-                    return nothing
+                    return default
 
-            untold: tuple[Any, ...] = ()
-            status = tell("links", lambda: statements.status(ask), statements.Status((), None))
-            placement, awaited = tell(
-                "placement", lambda: at_rest(lambda: statements.placement(ask, release)), (untold, False)
+            empty: tuple[Any, ...] = ()
+            status = collect("links", lambda: statements.status(query), statements.Status((), None))
+            placement, waited = collect(
+                "placement", lambda: at_rest(lambda: statements.placement(query, release)), (empty, False)
             )
-            if awaited:  # what was counted before may be over
-                counts, _ = patiently(lambda: self._counts(ask), lambda told: not _lacking(told[0]), COUNTED_WITHIN)
+            if waited:  # the earlier counts predate the rebalancing
+                counts, _ = patiently(
+                    lambda: self._counts(query), lambda result: not _lacking(result[0]), COUNTED_WITHIN
+                )
             facts = replace(
                 facts,
                 version=release.tag,
                 counts=counts,
-                regions=tell("regions", lambda: statements.regions(ask), untold),
+                regions=collect("regions", lambda: statements.regions(query), empty),
                 nodes=_with_offsets(
-                    tell("nodes", lambda: statements.nodes(ask, _now()), untold), {**status.offsets, **measured}
+                    collect("nodes", lambda: statements.nodes(query, _now()), empty), {**status.offsets, **offsets}
                 ),
                 links=status.links,
                 placement=placement,
                 goals=tuple(
-                    goal for goal in tell("goals", lambda: statements.goals(ask), untold) if goal.database != DATABASE
+                    goal
+                    for goal in collect("goals", lambda: statements.goals(query), empty)
+                    if goal.database != DATABASE
                 ),
-                zones=tell("zones", lambda: statements.zones(ask), untold),
+                zones=collect("zones", lambda: statements.zones(query), empty),
                 maximum_offset=status.maximum_offset,
             )
         return self._used(replace(facts, gaps=tuple(gaps)))
 
     def _gateway(self, region: str) -> Gateway:
-        """Who lets a region's clients in."""
         host = self._entrances[region]
-        named = {where: f"{address}:{port}" for where, address, port in self._access.addresses}
-        entrance = named.get(region, f"{host}:{self._plan.sql_port}")
+        addresses = {name: f"{address}:{port}" for name, address, port in self._access.addresses}
+        endpoint = addresses.get(region, f"{host}:{self._plan.sql_port}")
         try:
             with closing(self._session(region, host, SYSTEM_DATABASE, CONNECT_WITHIN)) as session:
-                ask = self._internals(session)
-                home, version, cluster = tier(_only(ask, "SHOW LOCALITY"), "region"), _release(ask).tag, ""
+                query = self._internals(session)
+                node_region, version, cluster = tier(_only(query, "SHOW LOCALITY"), "region"), _release(query).tag, ""
                 with suppress(DatabaseError):
-                    cluster = _only(ask, "SELECT crdb_internal.cluster_id()")
-                return Gateway(region, entrance, session.node, home, cluster, version)
+                    cluster = _only(query, "SELECT crdb_internal.cluster_id()")
+                return Gateway(region, endpoint, session.node, node_region, cluster, version)
         except DatabaseError as error:
-            return Gateway(region, entrance, "", "", "", "", read=False, written=False, detail=str(error))
+            return Gateway(region, endpoint, "", "", "", "", read=False, written=False, detail=str(error))
 
     def _used(self, facts: DatabaseFacts) -> DatabaseFacts:
-        """The facts with what clients can do who use their own region's entrance: rows are written and looked for."""
+        """Add the results of writing and reading rows through each region's SQL endpoint."""
         sessions: dict[str, SqlSession] = {}
-        refused: dict[str, str] = {}
+        errors: dict[str, str] = {}
         try:
-            declined = self._make_database()
+            goal_error = self._make_database()
             with closing(self._anywhere(DATABASE)) as session:
                 for rows in (small_rows, large_rows):
                     session.query(f"CREATE TABLE {rows.TABLE} ({rows.COLUMNS})", within=ASK_WITHIN)
@@ -268,12 +267,12 @@ class CockroachDB:
                 try:
                     sessions[region] = self._session(region, self._entrances[region], DATABASE, CONNECT_WITHIN)
                 except SessionError as error:
-                    refused[region] = str(error)
-            crossings = tuple(small_rows.cross_small_rows(self._regions, sessions, refused))
+                    errors[region] = str(error)
+            small = tuple(small_rows.cross_small_rows(self._regions, sessions, errors))
             large = tuple(large_rows.cross_large_rows(self._regions, sessions))
         except DatabaseError as error:
-            gap = Gap("", "a database to write to", str(error), TRIED)
-            gateways = tuple(replace(each, detail=each.detail or str(error)) for each in facts.gateways)
+            gap = Gap("", "the temporary database", str(error), TRIED)
+            gateways = tuple(replace(item, detail=item.detail or str(error)) for item in facts.gateways)
             return replace(facts, gateways=gateways, gaps=(*facts.gaps, gap))
         finally:
             for session in sessions.values():
@@ -281,23 +280,23 @@ class CockroachDB:
             with suppress(DatabaseError):
                 self.clear()
 
-        def used(gateway: Gateway) -> Gateway:
+        def with_results(gateway: Gateway) -> Gateway:
             region = gateway.region
-            looked = [each.seen for each in crossings if each.read_in == region and each.written_in not in refused]
-            read = any(seen is not None for seen in looked) if looked else gateway.read
-            detail = gateway.detail or refused.get(region, "")
-            return replace(gateway, read=read, written=region not in refused, detail=detail)
+            reads = [item.seen for item in small if item.read_in == region and item.written_in not in errors]
+            read = any(seen is not None for seen in reads) if reads else gateway.read
+            detail = gateway.detail or errors.get(region, "")
+            return replace(gateway, read=read, written=region not in errors, detail=detail)
 
         return replace(
             facts,
-            gateways=tuple(map(used, facts.gateways)),
-            crossings=crossings,
+            gateways=tuple(map(with_results, facts.gateways)),
+            cross_region_reads=small,
             large_rows=large,
-            accepts_region=not declined,
+            accepts_region=not goal_error,
         )
 
     def _make_database(self) -> str:
-        """Make the workloads' database anew. Why it has not the survival goal of a region, "" when it has."""
+        """Recreate the workload database. Return the error that rejected SURVIVE REGION FAILURE, or ""."""
         first, *others = self._regions
         goal = (
             f'CREATE DATABASE {DATABASE} PRIMARY REGION "{first}"',
@@ -317,83 +316,78 @@ class CockroachDB:
                 return str(error)
         return ""
 
-    # --- parts ------------------------------------------------------------------------------------------------------
-
     def _session(self, region: str, host: str, database: str, within: timedelta) -> SqlSession:
-        """A session for a client in that region with whoever answers at a name. Raises SessionError."""
-        port, end = self._plan.sql_port, time.monotonic() + within.total_seconds()
+        port, deadline = self._plan.sql_port, time.monotonic() + within.total_seconds()
         try:
-            door = self._dialer.door(region, host, port)
-            session = SqlSession(open_connection(login(self._access) | {"dbname": database}, host, door, end))
+            address = self._dialer.door(region, host, port)
+            session = SqlSession(open_connection(login(self._access) | {"dbname": database}, host, address, deadline))
         except (SessionError, OSError) as error:
-            why = self._dialer.last_problem(region, host, port)
-            raise SessionError(f"{host}: {why}" if why else str(error), getattr(error, "code", "")) from error
+            reason = self._dialer.last_problem(region, host, port)
+            raise SessionError(f"{host}: {reason}" if reason else str(error), getattr(error, "code", "")) from error
         try:
-            session.query(statements.READ_CURRENT, within=timedelta(seconds=end - time.monotonic()))
-            [(session.node,)] = session.query("SHOW node_id", within=timedelta(seconds=end - time.monotonic()))
+            session.query(statements.READ_CURRENT, within=timedelta(seconds=deadline - time.monotonic()))
+            [(session.node,)] = session.query("SHOW node_id", within=timedelta(seconds=deadline - time.monotonic()))
         except DatabaseError as error:
             session.close()
             raise SessionError(f"{host}: {error}", error.code) from error
         return session
 
     def _anywhere(self, database: str) -> SqlSession:
-        """A session at the first entrance that lets us in."""
-        problems: list[SessionError] = []
+        errors: list[SessionError] = []
         for region in self._regions:
             try:
                 return self._session(region, self._entrances[region], database, CONNECT_WITHIN)
             except SessionError as error:
-                problems.append(error)
-        raise problems[0]
+                errors.append(error)
+        raise errors[0]
 
     def _hosts(self, region: str) -> Iterator[str]:
-        """Whom a client in that region tries in turn.
+        """Yield the hosts that a client tries: its region's Service, then remote pods, alternating between regions.
 
-        In other regions these are pods, one of each before a second one of any: the address of a Service is not routed
-        everywhere, and may lead into the client's own cluster.
+        A remote ClusterIP may be unroutable, or may belong to a Service of the client's own cluster.
         """
         yield self._entrances[region]
         others = [other for other in self._regions if other != region]
         yield from (self._plan.pod_name(other, pod) for pod in self._pods() for other in others)
 
     def _internals(self, session: SqlSession) -> Ask:
-        """How to ask, internal tables included as far as the release and our rights let us.
+        """Return a query function with access to crdb_internal, if release and privileges permit.
 
-        The database gives up before we do: we would end the session, and with it all that was still to be asked.
+        The statement timeout is shorter than the client's, whose expiry would close the session.
         """
-        ask = _asking(session)
-        ask(f"SET statement_timeout = '{GIVES_UP.total_seconds():g}s'")
-        if _release(ask).guards_internals:
+        query = _asking(session)
+        query(f"SET statement_timeout = '{GIVES_UP.total_seconds():g}s'")
+        if _release(query).guards_internals:
             with suppress(DatabaseError):
-                ask(statements.ALLOW_INTERNALS)
-        return ask
+                query(statements.ALLOW_INTERNALS)
+        return query
 
     def _pods(self) -> list[str]:
         return [f"{self._plan.service}-{number}" for number in range(self._plan.replicas)]
 
     def _health(self) -> tuple[HealthAnswer, ...]:
-        answers = []
+        responses = []
         for region in self._regions:
             for pod in self._pods():
                 for path in (console.HEALTH, console.READY):
                     status, detail = self._console.status(region, pod, path)
-                    answers.append(HealthAnswer(region, pod, path, status, detail))
-        return tuple(answers)
+                    responses.append(HealthAnswer(region, pod, path, status, detail))
+        return tuple(responses)
 
-    def _counts(self, ask: Ask) -> tuple[tuple[ReplicationCount, ...], list[Gap]]:
-        """What each node counts; as it last wrote it down where its console cannot be asked.
+    def _counts(self, query: Ask) -> tuple[tuple[ReplicationCount, ...], list[Gap]]:
+        """Read range counts from the metrics endpoints, falling back to SQL.
 
-        That port may show a certificate for people's browsers, which no authority of the database has signed.
+        The console port may present a certificate for browsers that the database's CA did not sign.
         """
         counts, _, gaps = self._metrics()
         if gaps:
             with suppress(DatabaseError):
-                return statements.counts(ask), []
+                return statements.counts(query), []
         return counts, gaps
 
     def _metrics(self) -> tuple[tuple[ReplicationCount, ...], dict[str, float], list[Gap]]:
-        """What each node counts, the clock offsets that they measure (s), and whom nobody could ask."""
-        counts, measured, gaps = [], {}, []
+        """Scrape all pods. Return range counts, clock offsets in seconds by node ID, and gaps."""
+        counts, offsets, gaps = [], {}, []
         for region in self._regions:
             for pod in self._pods():
                 try:
@@ -404,23 +398,24 @@ class CockroachDB:
                 values = dict(console.read_metrics(text))
                 node = console.read_node_number(text) or f"{pod} of {region}"
                 if console.CLOCK_OFFSET in values:
-                    measured[node] = values[console.CLOCK_OFFSET] / 1e9
-                lacking, lost = values.get(console.UNDERREPLICATED), values.get(console.UNAVAILABLE)
+                    offsets[node] = values[console.CLOCK_OFFSET] / 1e9
+                underreplicated, unavailable = values.get(console.UNDERREPLICATED), values.get(console.UNAVAILABLE)
                 counts.append(
                     ReplicationCount(
-                        node, None if lacking is None else int(lacking), None if lost is None else int(lost)
+                        node,
+                        None if underreplicated is None else int(underreplicated),
+                        None if unavailable is None else int(unavailable),
                     )
                 )
-        return tuple(counts), measured, gaps
+        return tuple(counts), offsets, gaps
 
 
 def connect(fleet: Fleet, dialer: Dialer) -> Database:
-    """The adapter for this environment."""
+    """Create the adapter without opening a connection."""
     return CockroachDB(fleet, dialer)
 
 
 def _lacking(counts: Iterable[ReplicationCount]) -> int:
-    """How many ranges lack replicas, or cannot be used."""
     return sum((count.underreplicated or 0) + (count.unavailable or 0) for count in counts)
 
 
@@ -428,22 +423,21 @@ def _asking(session: SqlSession) -> Ask:
     return lambda statement: session.records(statement, within=ASK_WITHIN)
 
 
-def _release(ask: Ask) -> Release:
+def _release(query: Ask) -> Release:
     try:
-        return parse_release(_only(ask, "SELECT version()"))
+        return parse_release(_only(query, "SELECT version()"))
     except ValueError as error:
         raise DatabaseError(str(error)) from error
 
 
-def _only(ask: Ask, statement: str) -> str:
-    """The one value that a statement gives."""
-    [row] = ask(statement)
+def _only(query: Ask, statement: str) -> str:
+    [row] = query(statement)
     [value] = row.values()
     return str(value)
 
 
-def _with_offsets(nodes: tuple[DatabaseNode, ...], measured: Mapping[str, float]) -> tuple[DatabaseNode, ...]:
-    return tuple(replace(node, clock_offset=measured.get(node.name)) for node in nodes)
+def _with_offsets(nodes: tuple[DatabaseNode, ...], offsets: Mapping[str, float]) -> tuple[DatabaseNode, ...]:
+    return tuple(replace(node, clock_offset=offsets.get(node.name)) for node in nodes)
 
 
 def _now() -> datetime:

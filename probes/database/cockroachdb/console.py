@@ -1,6 +1,6 @@
-"""What is asked over HTTPS, at each pod's console port.
+"""Query the health and metrics endpoints on CockroachDB's HTTP port.
 
-Health and metrics need no login: they tell the truth also when the database has lost its quorum, and nobody gets in.
+They need no login, so they still respond when the cluster has lost quorum.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ PATIENCE_S = 5.0
 
 
 def read_metrics(text: str) -> Mapping[str, float]:
-    """Metrics of a node by name, in Prometheus' text format; those of its stores are added up."""
+    """Parse the Prometheus text format into values by metric name, summed over all label sets (stores)."""
     totals: dict[str, float] = {}
     for line in text.splitlines():
-        found = _SAMPLE.match(line)
-        if found:
-            totals[found["name"]] = totals.get(found["name"], 0.0) + float(found["value"])
+        match = _SAMPLE.match(line)
+        if match:
+            totals[match["name"]] = totals.get(match["name"], 0.0) + float(match["value"])
     return totals
 
 
 def read_node_number(text: str) -> str:
-    """The number of the node that wrote these metrics: by the label of its stores, or the gauge of that name."""
+    """Return the node ID from the `node_id` label or gauge, or ""."""
     labelled = re.search(r'\bnode_id="(\d+)"', text)
     if labelled:
         return labelled[1]
@@ -47,21 +47,15 @@ def read_node_number(text: str) -> str:
 
 
 class Console:
-    """The console port of every database pod, over HTTPS that is verified by the planned authority.
+    """An HTTPS client for the console port of database pods that verifies them against a CA file."""
 
-    Args:
-        authority: file with its certificate.
-        dialer: how connections get into regions.
-        plan: names and ports.
-    """
-
-    def __init__(self, authority: str, dialer: Dialer, plan: DatabasePlan) -> None:
-        self._context = ssl.create_default_context(cafile=authority)
+    def __init__(self, ca_file: str, dialer: Dialer, plan: DatabasePlan) -> None:
+        self._context = ssl.create_default_context(cafile=ca_file)
         self._dialer = dialer
         self._plan = plan
 
     def status(self, region: str, pod: str, path: str) -> tuple[int | None, str]:
-        """The status that a pod answers from inside its region, and why none if it is None."""
+        """GET a path from the pod's own region. Return the HTTP status (None without a response) and any error."""
         try:
             status, body = self._get(region, pod, path)
         except DatabaseError as error:
@@ -69,27 +63,29 @@ class Console:
         return status, "" if status == OK else body.strip()[:200]
 
     def text(self, region: str, pod: str, path: str) -> str:
-        """The page at that path.
+        """GET a path and return the body.
 
         Raises:
-            DatabaseError: nobody answered, or with another status than 200.
+            DatabaseError: the request failed, or the status is not 200.
         """
         status, body = self._get(region, pod, path)
         if status != OK:
-            raise DatabaseError(f"{pod} of {region}: {path} was answered with {status}")
+            raise DatabaseError(f"{pod} of {region}: {path} returned HTTP {status}")
         return body
 
     def _get(self, region: str, pod: str, path: str) -> tuple[int, str]:
         host = self._plan.pod_name(region, pod)
         address, port = self._dialer.door(region, host, self._plan.console_port)
         try:
-            with socket.create_connection((address, port), timeout=PATIENCE_S) as near:
+            with socket.create_connection((address, port), timeout=PATIENCE_S) as sock:
                 connection = http.client.HTTPConnection(host, self._plan.console_port, timeout=PATIENCE_S)
-                with self._context.wrap_socket(near, server_hostname=host) as secured:
-                    connection.sock = secured
+                with self._context.wrap_socket(sock, server_hostname=host) as tls_sock:
+                    connection.sock = tls_sock
                     connection.request("GET", path, headers={"Connection": "close"})
                     response = connection.getresponse()
                     return response.status, response.read().decode("utf-8", "replace")
         except (OSError, http.client.HTTPException) as error:
-            why = self._dialer.last_problem(region, host, self._plan.console_port) or str(error) or type(error).__name__
-            raise DatabaseError(f"{pod} of {region}: {why}") from error
+            reason = (
+                self._dialer.last_problem(region, host, self._plan.console_port) or str(error) or type(error).__name__
+            )
+            raise DatabaseError(f"{pod} of {region}: {reason}") from error

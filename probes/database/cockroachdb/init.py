@@ -1,7 +1,7 @@
-"""A second `cockroach init`, which a database that was initialised turns down.
+"""Repeat `cockroach init`, which an initialised cluster must reject (DB-FORM-005).
 
-It takes root's certificate, which database pods need not have and should not (SEC-TLS-011). Guides keep a pod for
-clients that has it, beside the program.
+The command needs the root client certificate. Database pods should not mount it (SEC-TLS-011), but the client pod of
+the published manifests does.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ LONGEST = 200
 
 @dataclass(frozen=True)
 class Shell:
-    """Where the program can be run: a container, and the folder where it has certificates."""
+    """A container in which to run `cockroach`, and its certificate directory."""
 
     pod: str
     container: str
@@ -34,7 +34,7 @@ class Shell:
 
 
 def clients(pods: Iterable[KubeObject], plan: DatabasePlan) -> Iterator[Shell]:
-    """The running containers that have root's certificate, as the planned Secret holds it."""
+    """Yield the running containers that mount the root client Secret."""
     for pod in pods:
         if pod.get("status", {}).get("phase") != "Running" or pod["metadata"].get("deletionTimestamp"):
             continue
@@ -49,28 +49,26 @@ def clients(pods: Iterable[KubeObject], plan: DatabasePlan) -> Iterator[Shell]:
                     yield Shell(pod["metadata"]["name"], container["name"], mount["mountPath"])
 
 
-def try_init(cluster: Execs, member: Member, plan: DatabasePlan, shell: Shell) -> InitTrial:
-    """Try it on a pod that is known as a live node of the database: one that still waits for an init would take it.
+def try_init(cluster: Execs, member: Member, plan: DatabasePlan, container: Shell) -> InitTrial:
+    """Run `cockroach init` in `container` against `member`.
 
-    Args:
-        cluster: where commands can be run in pods: that of its region.
-        member: the pod that is asked.
-        plan: names and ports.
-        shell: from where.
+    The member must be a live node: an uninitialised pod would accept the command and form a second cluster.
     """
     region, pod = member.region, member.pod
-    command = [PROGRAM, "init", f"--certs-dir={shell.folder}", f"--host={member.name}:{plan.sql_port}"]
+    command = [PROGRAM, "init", f"--certs-dir={container.folder}", f"--host={member.name}:{plan.sql_port}"]
     try:
-        done = cluster.exec(plan.namespace(region), shell.pod, command, within=WITHIN, container=shell.container)
+        result = cluster.exec(
+            plan.namespace(region), container.pod, command, within=WITHIN, container=container.container
+        )
     except ProbeError as error:
         return InitTrial(region, pod, None, str(error))
-    said = (done.stderr or done.stdout).decode("utf-8", "replace").strip()
-    detail = said.splitlines()[0][:LONGEST] if said else f"it ended with {done.exit_code} and said nothing"
-    if ALREADY in said:
+    output = (result.stderr or result.stdout).decode("utf-8", "replace").strip()
+    detail = output.splitlines()[0][:LONGEST] if output else f"exit code {result.exit_code}, no output"
+    if ALREADY in output:
         return InitTrial(region, pod, True, detail)
-    if done.exit_code and NO_CERTIFICATE in said:
+    if result.exit_code and NO_CERTIFICATE in output:
         detail = (
-            f"pod {shell.pod} has no certificate of root, which is as it should be; a client pod with the Secret "
-            f"{plan.client_secret}, as the published manifests have one, would let this be tried"
+            f"pod {container.pod} has no root client certificate; this check needs a running client pod "
+            f"that mounts the Secret {plan.client_secret}"
         )
-    return InitTrial(region, pod, False if done.exit_code == 0 else None, detail)
+    return InitTrial(region, pod, False if result.exit_code == 0 else None, detail)

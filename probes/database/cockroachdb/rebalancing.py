@@ -1,4 +1,4 @@
-"""Replicas that are on their way when somebody looks: rebalancing never ends, and half of a move proves nothing."""
+"""Wait for replica moves to finish, so that a transient placement is not judged."""
 
 from __future__ import annotations
 
@@ -15,36 +15,38 @@ T = TypeVar("T")
 
 LOOK_EVERY = timedelta(seconds=3)
 ARRIVES_WITHIN = timedelta(minutes=1)
-"""For a range, which is half a gigabyte at most."""
+"""Time to move one range, at most 512 MiB by default."""
 
 COUNTED_WITHIN = timedelta(seconds=20)
-"""Nodes count their ranges every ten seconds."""
+"""Nodes refresh their range metrics every 10 s."""
 
 
 def in_transit(unit: Placement) -> bool:
-    """Whether replicas of it come or go: some learn, or its voters are even in number, as no range is meant to stay."""
+    """Return whether a range has learners or an even number of voters, both of which are transient."""
     return unit.moving or sum(replica.voter for replica in unit.replicas) % 2 == 0
 
 
-def at_rest(look: Callable[[], Sequence[Placement]]) -> tuple[tuple[Placement, ...], bool]:
-    """Where replicas are: of each unit as it was when none of its own was on its way, if that comes in time.
+def at_rest(read: Callable[[], Sequence[Placement]]) -> tuple[tuple[Placement, ...], bool]:
+    """Poll until every range has been observed in a stable state, or the timeout expires.
+
+    Rebalancing is continuous, so the ranges need not be stable at the same time.
 
     Returns:
-        the placement, and whether it had to be waited for.
+        The last stable (or else the current) placement of each range, and whether more than one poll was needed.
     """
     settled: dict[str, Placement] = {}
-    looks = 0
+    polls = 0
 
-    def again() -> tuple[Placement, ...]:
-        nonlocal looks
-        looks += 1
-        placed = look()
-        settled.update({unit.unit: unit for unit in placed if not in_transit(unit)})
-        return tuple(settled.get(unit.unit, unit) for unit in placed)
+    def sample() -> tuple[Placement, ...]:
+        nonlocal polls
+        polls += 1
+        placements = read()
+        settled.update({unit.unit: unit for unit in placements if not in_transit(unit)})
+        return tuple(settled.get(unit.unit, unit) for unit in placements)
 
-    return patiently(again, lambda placed: not any(map(in_transit, placed)), ARRIVES_WITHIN), looks > 1
+    return patiently(sample, lambda placements: not any(map(in_transit, placements)), ARRIVES_WITHIN), polls > 1
 
 
-def patiently(look: Callable[[], T], done: Callable[[T], bool], within: timedelta) -> T:
-    """What is seen once that can be said of it, or when time is over."""
-    return poll(look, until=done, within=within, wait=wait_fixed(LOOK_EVERY))
+def patiently(read: Callable[[], T], done: Callable[[T], bool], within: timedelta) -> T:
+    """Poll until `done` accepts the result or the timeout expires; return the last result."""
+    return poll(read, until=done, within=within, wait=wait_fixed(LOOK_EVERY))

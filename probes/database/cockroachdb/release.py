@@ -1,4 +1,4 @@
-"""Which release of CockroachDB answers, and what that release lets a client read."""
+"""Parse CockroachDB version and locality strings, and detect version-dependent features."""
 
 from __future__ import annotations
 
@@ -10,35 +10,35 @@ _VERSION = re.compile(r"\bv(?P<tag>(?P<major>\d+)\.(?P<minor>\d+)\.\d+\S*)")
 
 @dataclass(frozen=True)
 class Release:
-    """A release by its tag ("v25.2.3")."""
+    """A release: its tag ("v25.2.3") and (major, minor) number."""
 
     tag: str
     number: tuple[int, int]
 
     @property
     def lists_voters(self) -> bool:
-        """`SHOW CLUSTER RANGES` is there, which tells voters from other replicas; before, a table must be asked."""
+        """Whether to use `SHOW CLUSTER RANGES` instead of `crdb_internal.ranges_no_leases`."""
         return self.number >= (23, 2)
 
     @property
     def guards_internals(self) -> bool:
-        """`crdb_internal` is readable only for sessions that say that they want it (from v26.1 on by default)."""
+        """Whether `allow_unsafe_internals` exists. From v26.1, reading `crdb_internal` requires setting it."""
         return self.number >= (25, 4)
 
 
 def parse_release(version: str) -> Release:
-    """The release in what `SELECT version()` says.
+    """Parse the result of `SELECT version()`.
 
     Raises:
-        ValueError: this is not CockroachDB.
+        ValueError: the server is not CockroachDB.
     """
-    found = _VERSION.search(version)
-    if found is None or "cockroachdb" not in version.lower():
-        raise ValueError(f"not a CockroachDB: {version}")
-    return Release(f"v{found['tag']}", (int(found["major"]), int(found["minor"])))
+    match = _VERSION.search(version)
+    if match is None or "cockroachdb" not in version.lower():
+        raise ValueError(f"not a CockroachDB version: {version}")
+    return Release(f"v{match['tag']}", (int(match["major"]), int(match["minor"])))
 
 
 def tier(locality: str, name: str) -> str:
-    """A tier of a locality ("region" of "region=us-east-1,zone=a"), "" when it is not there."""
+    """Return the value of a tier in a locality such as "region=us-east-1,zone=a", or ""."""
     tiers = dict(part.partition("=")[::2] for part in locality.split(","))
     return tiers.get(name, "")

@@ -1,7 +1,7 @@
-"""What is asked in SQL, release by release, and the facts in the rows.
+"""Query CockroachDB's status over SQL and convert the rows to facts.
 
-`SHOW` statements come first: they work where the internal tables are shut. Store numbers are never taken for node
-numbers: localities are told with the replicas, and `kv_store_status` tells whose a store is.
+`SHOW` statements are preferred because they work when crdb_internal is restricted. Range listings contain store IDs,
+not node IDs; `kv_store_status` maps one to the other.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ from probes.database.interface import DatabaseError
 
 Rows: TypeAlias = Sequence[Mapping[str, Any]]
 Ask: TypeAlias = Callable[[str], Rows]
-"""Runs a statement and returns its rows by column name; raises `DatabaseError` in the database's own words."""
+"""Runs a statement and returns rows keyed by column name. Raises `DatabaseError`."""
 
 ALLOW_INTERNALS = "SET allow_unsafe_internals = on"
 READ_CURRENT = "SET default_transaction_use_follower_reads = off"
-"""A cluster or a user may have it on: every read would then show what was there some seconds ago."""
+"""Follower reads, which are several seconds stale, may be the default for the cluster or the user."""
 
 CLUSTER_REGIONS = "SHOW REGIONS FROM CLUSTER"
 DATABASES = "SHOW DATABASES"
@@ -50,10 +50,10 @@ COUNTS = (
     "SELECT node_id, sum((metrics->>'ranges.underreplicated')::FLOAT8) AS underreplicated, "
     "sum((metrics->>'ranges.unavailable')::FLOAT8) AS unavailable FROM crdb_internal.kv_store_status GROUP BY node_id"
 )
-"""What nodes have written down of their metrics, every ten seconds: for consoles that nobody can ask."""
+"""Store metrics, persisted every 10 s. The fallback if the metrics endpoint is unreachable."""
 
 RANGES = "SHOW CLUSTER RANGES WITH TABLES"
-"""Without details, for which every leaseholder of the cluster would be asked."""
+"""Omits DETAILS, which would contact every leaseholder."""
 
 OLD_RANGES = (
     "SELECT range_id, start_pretty AS start_key, database_name, table_name, replicas, replica_localities, "
@@ -69,24 +69,20 @@ DEFAULT_MAXIMUM_OFFSET_S = 0.5
 
 @dataclass(frozen=True)
 class Status:
-    """What nodes keep of themselves: links to the others, clock offsets, the flags that they were started with.
-
-    Attributes:
-        offsets: the mean one that each node measures of the others' clocks, by its number (s).
-    """
+    """The contents of `kv_node_status`. Offsets are in seconds; `offsets` has each node's mean, by node ID."""
 
     links: tuple[NodeLink, ...]
     maximum_offset: float | None
     offsets: Mapping[str, float] = field(default_factory=dict)
 
 
-def regions(ask: Ask) -> tuple[str, ...]:
-    """The regions that the cluster knows by its nodes' localities."""
-    return tuple(sorted(str(row["region"]) for row in ask(CLUSTER_REGIONS)))
+def regions(query: Ask) -> tuple[str, ...]:
+    """Return the sorted regions of the nodes' localities."""
+    return tuple(sorted(str(row["region"]) for row in query(CLUSTER_REGIONS)))
 
 
-def goals(ask: Ask) -> tuple[SurvivalGoal, ...]:
-    """Every database with what it is meant to survive."""
+def goals(query: Ask) -> tuple[SurvivalGoal, ...]:
+    """Return the survival goal of every database."""
     return tuple(
         SurvivalGoal(
             str(row["database_name"]),
@@ -94,28 +90,28 @@ def goals(ask: Ask) -> tuple[SurvivalGoal, ...]:
             tuple(row["regions"] or ()),
             row["primary_region"] or "",
         )
-        for row in ask(DATABASES)
+        for row in query(DATABASES)
     )
 
 
-def zones(ask: Ask) -> tuple[ZoneConfiguration, ...]:
-    """All zone configurations, as the statements that would make them."""
-    return tuple(ZoneConfiguration(str(row["target"]), str(row["raw_config_sql"] or "")) for row in ask(ZONES))
+def zones(query: Ask) -> tuple[ZoneConfiguration, ...]:
+    """Return all zone configurations."""
+    return tuple(ZoneConfiguration(str(row["target"]), str(row["raw_config_sql"] or "")) for row in query(ZONES))
 
 
-def nodes(ask: Ask, now: datetime) -> tuple[DatabaseNode, ...]:
-    """All nodes that are, or were and have not been decommissioned.
+def nodes(query: Ask, now: datetime) -> tuple[DatabaseNode, ...]:
+    """Return all nodes that are not decommissioned.
 
-    Whether one is live is read from the liveness records themselves, which are never stale: gossip may be, by minutes.
+    Liveness comes from the KV liveness records, because gossip can be stale by minutes.
     """
-    liveness = {row["node_id"]: row for row in ask(LIVENESS)}
-    found = []
-    for row in ask(NODES):
+    liveness = {row["node_id"]: row for row in query(LIVENESS)}
+    members = []
+    for row in query(NODES):
         record = liveness.get(row["node_id"])
         if record is not None and record["membership"] == "decommissioned":
             continue
         started = row["started_at"]
-        found.append(
+        members.append(
             DatabaseNode(
                 name=str(row["node_id"]),
                 region=tier(row["locality"], "region"),
@@ -127,76 +123,76 @@ def nodes(ask: Ask, now: datetime) -> tuple[DatabaseNode, ...]:
             )
         )
     missing = sorted(
-        number
-        for number, record in liveness.items()
-        if record["membership"] == "active" and str(number) not in {node.name for node in found}
+        node_id
+        for node_id, record in liveness.items()
+        if record["membership"] == "active" and str(node_id) not in {node.name for node in members}
     )
-    found += [DatabaseNode(str(number), "", "", "", bool(liveness[number]["live"]), "") for number in missing]
-    return tuple(sorted(found, key=lambda node: int(node.name)))
+    members += [DatabaseNode(str(node_id), "", "", "", bool(liveness[node_id]["live"]), "") for node_id in missing]
+    return tuple(sorted(members, key=lambda node: int(node.name)))
 
 
-def status(ask: Ask) -> Status:
-    """The nodes' links by the round trips that they have measured, and the clock offset that all tolerate."""
-    links, greatest = [], [DEFAULT_MAXIMUM_OFFSET_S]
-    rows = ask(STATUS)
+def status(query: Ask) -> Status:
+    """Return inter-node connections, clock offsets and the smallest --max-offset."""
+    links, max_offsets = [], [DEFAULT_MAXIMUM_OFFSET_S]
+    rows = query(STATUS)
     for row in rows:
         source = str(row["node_id"])
-        peers = {str(peer): told for peer, told in _json(row["activity"]).items()}
-        greatest += _offsets(_json(row["args"]))
+        peers = {str(peer): activity for peer, activity in _json(row["activity"]).items()}
+        max_offsets += _offsets(_json(row["args"]))
         for other in rows:
             target = str(other["node_id"])
             if target == source:
                 continue
-            told = peers.get(target)
-            latency = told.get("latency") if told else None
-            # No round trip was measured when the last attempts failed; no entry at all means that none was ever made.
-            healthy = None if told is None else bool(latency)
+            activity = peers.get(target)
+            latency = activity.get("latency") if activity else None
+            # An entry without latency means that recent heartbeats failed. No entry means that none was sent.
+            healthy = None if activity is None else bool(latency)
             links.append(NodeLink(source, target, healthy, float(latency) / 1e9 if latency else None))
     offsets = {str(row["node_id"]): row["clock_offset"] / 1e9 for row in rows if row["clock_offset"] is not None}
-    return Status(tuple(links), min(greatest[1:], default=greatest[0]), offsets)
+    return Status(tuple(links), min(max_offsets[1:], default=max_offsets[0]), offsets)
 
 
-def counts(ask: Ask) -> tuple[ReplicationCount, ...]:
-    """How many ranges lack replicas or cannot be used, as nodes last wrote it down."""
+def counts(query: Ask) -> tuple[ReplicationCount, ...]:
+    """Return each node's last persisted counts of under-replicated and unavailable ranges."""
 
-    def whole(number: float | None) -> int | None:
+    def to_int(number: float | None) -> int | None:
         return None if number is None else int(number)
 
     return tuple(
-        ReplicationCount(str(row["node_id"]), whole(row["underreplicated"]), whole(row["unavailable"]))
-        for row in ask(COUNTS)
+        ReplicationCount(str(row["node_id"]), to_int(row["underreplicated"]), to_int(row["unavailable"]))
+        for row in query(COUNTS)
     )
 
 
-def placement(ask: Ask, release: Release) -> tuple[Placement, ...]:
-    """Where the replicas of every range are; each range once, whatever number of tables shares it."""
-    return _placed(ask(RANGES if release.lists_voters else OLD_RANGES), _owners_of_stores(ask))
+def placement(query: Ask, release: Release) -> tuple[Placement, ...]:
+    """Return the placement of every range, once even if tables share it."""
+    return _placed(query(RANGES if release.lists_voters else OLD_RANGES), _owners_of_stores(query))
 
 
-def leases(ask: Ask, release: Release, database: str) -> tuple[str, ...]:
-    """The regions of those who hold the leases of a database's ranges, each as often as it has one."""
-    rows = ask(f"SHOW RANGES FROM DATABASE {database}{' WITH DETAILS' if release.lists_voters else ''}")
+def leases(query: Ask, release: Release, database: str) -> tuple[str, ...]:
+    """Return the leaseholder's region for each range of a database."""
+    rows = query(f"SHOW RANGES FROM DATABASE {database}{' WITH DETAILS' if release.lists_voters else ''}")
     return tuple(tier(row.get("lease_holder_locality") or "", "region") for row in rows)
 
 
-def _owners_of_stores(ask: Ask) -> Mapping[int, str]:
+def _owners_of_stores(query: Ask) -> Mapping[int, str]:
     try:
-        return {int(row["store_id"]): str(row["node_id"]) for row in ask(STORES)}
+        return {int(row["store_id"]): str(row["node_id"]) for row in query(STORES)}
     except DatabaseError:
         return {}
 
 
-def _placed(rows: Rows, owners: Mapping[int, str]) -> tuple[Placement, ...]:
+def _placed(rows: Rows, nodes_by_store: Mapping[int, str]) -> tuple[Placement, ...]:
     ranges: dict[int, list[Mapping[str, Any]]] = {}
     for row in rows:
         ranges.setdefault(int(row["range_id"]), []).append(row)
-    return tuple(_range(ranges[number], owners) for number in sorted(ranges))
+    return tuple(_range(ranges[range_id], nodes_by_store) for range_id in sorted(ranges))
 
 
 def _range(rows: Rows, nodes_by_store: Mapping[int, str]) -> Placement:
-    """A range from its rows, one for each table in it."""
+    """Merge the rows of a range, one per table."""
     row = rows[0]
-    # `replica_localities` is parallel to `replicas` alone; the voters come in an order of their own.
+    # `replica_localities` is parallel to `replicas`; `voting_replicas` has a different order.
     localities = dict(zip(row["replicas"], row["replica_localities"], strict=True))
     voters = set(row["voting_replicas"])
     owner, *others = dict.fromkeys(map(_owner, rows))
@@ -225,7 +221,7 @@ def _owner(row: Mapping[str, Any]) -> str:
 
 
 def _is_system(row: Mapping[str, Any]) -> bool:
-    """Whether the database as a whole hangs on this range; time series it can do without for a while."""
+    """Return whether the cluster depends on this range. It can operate without time series."""
     start = str(row.get("start_key") or "")
     if start.startswith(_TIME_SERIES):
         return False
@@ -233,7 +229,7 @@ def _is_system(row: Mapping[str, Any]) -> bool:
 
 
 def _offsets(args: Iterable[str]) -> Iterable[float]:
-    """What `--max-offset` says among a node's arguments, in seconds ("250ms" and "250ms" after a space alike)."""
+    """Yield the values of `--max-offset=X` and `--max-offset X` in seconds."""
     words = [part for word in args for part in str(word).split("=", 1)]
     for flag, text in pairwise(words):
         if flag == _OFFSET_FLAG:
@@ -242,5 +238,5 @@ def _offsets(args: Iterable[str]) -> Iterable[float]:
 
 
 def _json(value: Any) -> Any:
-    """JSONB as its value: clients get it parsed, unless a column was cast to text."""
+    """Decode JSONB, which psycopg has already parsed unless the column was cast to text."""
     return json.loads(value) if isinstance(value, str) else value or {}

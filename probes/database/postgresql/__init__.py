@@ -1,4 +1,4 @@
-"""PostgreSQL with Patroni: the lab's stand-in for CockroachDB. It is never evidence about CockroachDB."""
+"""The database adapter for PostgreSQL with Patroni, the lab's stand-in for CockroachDB."""
 
 from probes.database.postgresql.adapter import connect
 

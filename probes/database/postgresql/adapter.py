@@ -1,4 +1,4 @@
-"""The `Database` interface for PostgreSQL with Patroni."""
+"""Prepare workloads and monitor health on PostgreSQL with Patroni."""
 
 from __future__ import annotations
 
@@ -25,94 +25,94 @@ if TYPE_CHECKING:
 GIVE_UP = timedelta(seconds=3)
 
 ELECTION, SETTLE = 15.0, 60.0
-"""Seconds beyond twice the lease until there is a new primary, and beyond that until all members follow it."""
+"""Seconds allowed for the election after twice the leader TTL, and then for all standbys to resume streaming."""
 
 WORKLOAD_TABLES = ("ledger", "bank", "register", "counter")
 
 
 def connect(fleet: Fleet, dialer: Dialer) -> PostgreSQL:
-    """The database of that fleet. Nothing is asked yet."""
+    """Create the adapter without opening a connection."""
     return PostgreSQL(fleet, dialer)
 
 
 class PostgreSQL(PatroniClient):
-    """See `probes.database.interface.Database`. Safe to use from many threads."""
+    """The `DatabaseAdapter` for PostgreSQL with Patroni. Thread-safe."""
 
     engine = POSTGRESQL
 
     @property
     def limits(self) -> Limits:
-        """What follows from the lease of the primary."""
+        """Timings derived from the TTL of the leader lock."""
         failover = timedelta(seconds=2 * self.settings().ttl + ELECTION)
         return Limits(failover, failover + timedelta(seconds=SETTLE), GIVE_UP)
 
     def observe(self) -> DatabaseFacts:
-        """See `Database.observe`."""
+        """Collect the database facts."""
         return observe(self)
 
     def prepare(self, keys: Sequence[str]) -> str:
-        """See `Database.prepare`."""
+        """Recreate the workload tables."""
         self._make_database()
         with self.anywhere(DATABASE) as session:
             session.query(f"DROP TABLE IF EXISTS {', '.join(WORKLOAD_TABLES)}", within=CHANGE_WITHIN)
             for table in TABLES:
                 session.query(table, within=CHANGE_WITHIN)
-            for opening in openings(keys):
-                session.query(opening.text, opening.values, within=CHANGE_WITHIN)
+            for statement in openings(keys):
+                session.query(statement.text, statement.values, within=CHANGE_WITHIN)
         return ""
 
     def whole(self) -> str:
-        """See `Database.whole`. What the store remembers of a member may be old, so each is asked itself as well."""
+        """Return "" if healthy, or else the reason. The DCS may be stale, so each member is also queried directly."""
         try:
-            listed, settings = self.listed(), self.settings()
+            members, settings = self.listed(), self.settings()
         except DatabaseError as error:
             return str(error)
-        by_host = {member.host: member for member in listed}
+        by_host = {member.host: member for member in members}
         for planned in self.members:
             member = by_host.get(planned.name)
             if member is None or not member.serving:
-                return f"{planned} takes no part: {member.state if member else 'Patroni does not list it'}"
-        roles = [member.role for member in listed]
+                return f"{planned} is not serving: {member.state if member else 'Patroni does not list it'}"
+        roles = [member.role for member in members]
         if roles.count(NodeRole.PRIMARY) != 1:
             return "there is no primary"
         if settings.strict and len(roles) > 1 and NodeRole.SYNCHRONOUS not in roles:
             return "there is no synchronous standby"
         for planned, reply in self.ask_members(self.members, patroni.MEMBER):
             try:
-                own = patroni.read_member(reply)
+                status = patroni.read_member(reply)
             except ValueError as error:
-                return f"{planned} does not answer: {error}"
-            if not patroni.is_ready(own, settings, reply.date):
-                return f"{planned} does not follow: it is {own.state}"
-        timelines = {member.timeline for member in listed}
+                return f"{planned} does not respond: {error}"
+            if not patroni.is_ready(status, settings, reply.date):
+                return f"{planned} is not ready: state {status.state}"
+        timelines = {member.timeline for member in members}
         return "" if len(timelines) == 1 else f"members are on several timelines: {sorted(map(str, timelines))}"
 
     def primary_region(self) -> str:
-        """See `Database.primary_region`."""
+        """Return the primary's region; "" if unknown."""
         with suppress(DatabaseError):
-            homes = {member.name: member.region for member in self.members}
+            regions = {member.name: member.region for member in self.members}
             for member in self.listed():
                 if member.role is NodeRole.PRIMARY:
-                    return homes.get(member.host, member.region)
+                    return regions.get(member.host, member.region)
         return ""
 
     def sight(self, region: str) -> Sequence[NodeSight]:
-        """See `Database.sight`."""
-        own = [member for member in self.members if member.region == region]
-        return [self._sight(member, reply) for member, reply in self.ask_members(own, patroni.MEMBER)]
+        """Query the readiness and role of every member in a region."""
+        members = [member for member in self.members if member.region == region]
+        return [self._sight(member, reply) for member, reply in self.ask_members(members, patroni.MEMBER)]
 
     def close(self) -> None:
-        """See `Database.close`."""
+        """Close the dialer."""
         self._dialer.close()
 
     def _sight(self, member: Member, reply: Reply) -> NodeSight:
         at = time.monotonic()
         try:
-            own = patroni.read_member(reply)
+            status = patroni.read_member(reply)
         except ValueError:
             return NodeSight(at, member.region, member.pod, None)
         with suppress(DatabaseError):
             return NodeSight(
-                at, member.region, member.pod, patroni.is_ready(own, self.settings(), reply.date), own.role.value
+                at, member.region, member.pod, patroni.is_ready(status, self.settings(), reply.date), status.role.value
             )
-        return NodeSight(at, member.region, member.pod, None, own.role.value)
+        return NodeSight(at, member.region, member.pod, None, status.role.value)

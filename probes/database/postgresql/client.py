@@ -5,13 +5,13 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from analysis.formation.members import Member, database_of, planned_members
+from probes.database.concurrency import at_once
 from probes.database.https import Reply, ask
 from probes.database.interface import DatabaseError, SessionError
 from probes.database.postgresql import patroni
@@ -29,12 +29,12 @@ ASK_WITHIN = timedelta(seconds=3)
 CHANGE_WITHIN = timedelta(seconds=20)
 
 HOST_PATIENCE = 2.0
-"""Seconds that a client waits for one host before it tries the next, as libpq's `connect_timeout` at its least."""
+"""Seconds before a client tries the next host; the minimum of libpq's `connect_timeout`."""
 
 
 @dataclass
 class _Search:
-    """In which order a region's clients try the members: where the last one was let in comes first."""
+    """The order in which a region's clients try members: last success first, last failure last."""
 
     order: list[Member]
     lock: threading.Lock = field(default_factory=threading.Lock)
@@ -53,7 +53,7 @@ class PatroniClient:
     """Opens SQL sessions and queries the REST API of each member. Thread-safe."""
 
     def __init__(self, fleet: Fleet, dialer: Dialer) -> None:
-        assert fleet.database is not None, "the environment says how to log in"
+        assert fleet.database is not None, "database.access is required"
         self.fleet = fleet
         self.plan = database_of(fleet.plan)
         self.members = planned_members(fleet.plan)
@@ -70,59 +70,59 @@ class PatroniClient:
     # --- sessions -----------------------------------------------------------------------------------------------
 
     def connect(self, region: str, *, within: timedelta) -> SqlSession:
-        """See `Database.connect`. The client looks for the primary in all regions, its own first."""
+        """Connect to the primary, initially trying the region's own members first."""
         return self.session(region, self._searches[region].members(), DATABASE, within=within, write=True)
 
     def session(
         self, region: str, members: Iterable[Member], database: str, *, within: timedelta, write: bool = False
     ) -> SqlSession:
-        """A session with the first of these members that lets a client of the region in; one that writes, if asked.
+        """Connect from a region to the first member that accepts; with `write`, it must be the primary.
 
         Raises:
-            SessionError: there is none, or not in time.
+            SessionError: no member accepted before the timeout.
         """
-        search, end = self._searches[region], time.monotonic() + within.total_seconds()
+        order, deadline = self._searches[region], time.monotonic() + within.total_seconds()
         parameters = {**self._login, "dbname": database}
         if write:
             parameters["target_session_attrs"] = "read-write"
-        problems: list[str] = []
+        errors: list[str] = []
         code = ""
         for member in members:
             now = time.monotonic()
-            if now >= end:
+            if now >= deadline:
                 break
             try:
-                door = self._dialer.door(region, member.name, self.plan.sql_port)
-                connection = open_connection(parameters, member.name, door, min(end, now + HOST_PATIENCE))
+                address = self._dialer.door(region, member.name, self.plan.sql_port)
+                connection = open_connection(parameters, member.name, address, min(deadline, now + HOST_PATIENCE))
             except (SessionError, OSError) as error:
-                problems.append(self._told(region, member.name, error))
+                errors.append(self._told(region, member.name, error))
                 code = code or getattr(error, "code", "")
                 if write:
-                    search.found(member, well=False)
+                    order.found(member, well=False)
                 continue
             if write:
-                search.found(member, well=True)
+                order.found(member, well=True)
             return SqlSession(connection, self._names.get(member.name, ""))
-        raise SessionError("; ".join(problems) or f"no member is planned in {region}", code)
+        raise SessionError("; ".join(errors) or f"no member is planned in {region}", code)
 
     def enter(self, region: str, host: str, *, within: timedelta) -> SqlSession:
-        """A session with whoever answers at a name, for a client of that region. Raises SessionError."""
+        """Connect from a region to a host name. Raises SessionError."""
         port = self.plan.sql_port
         try:
-            door = self._dialer.door(region, host, port)
-            end = time.monotonic() + within.total_seconds()
-            return SqlSession(open_connection({**self._login, "dbname": ADMINISTRATION}, host, door, end))
+            address = self._dialer.door(region, host, port)
+            deadline = time.monotonic() + within.total_seconds()
+            return SqlSession(open_connection({**self._login, "dbname": ADMINISTRATION}, host, address, deadline))
         except (SessionError, OSError) as error:
             raise SessionError(self._told(region, host, error), getattr(error, "code", "")) from error
 
     def _told(self, region: str, host: str, error: Exception) -> str:
-        """Why no session came about: what happened at the tunnel's far end, where that is known."""
-        why = self._dialer.last_problem(region, host, self.plan.sql_port)
-        return f"{host}: {why}" if why else str(error)
+        """Prefer the error at the tunnel's remote end: the client sees only a closed connection."""
+        reason = self._dialer.last_problem(region, host, self.plan.sql_port)
+        return f"{host}: {reason}" if reason else str(error)
 
     @contextmanager
     def anywhere(self, database: str) -> Iterator[SqlSession]:
-        """A session that writes, from whichever region one can be had. Raises DatabaseError."""
+        """Yield a session with the primary from the first region that reaches it. Raises DatabaseError."""
         errors = []
         for region in self.regions:
             try:
@@ -138,8 +138,8 @@ class PatroniClient:
 
     @contextmanager
     def scratch(self, table: str, columns: str) -> Iterator[None]:
-        """A table in the workloads' database, as long as it is needed. Raises DatabaseError."""
-        made = self._make_database()
+        """Create a table in the workload database for the duration of the context. Raises DatabaseError."""
+        created = self._make_database()
         try:
             with self.anywhere(DATABASE) as session:
                 session.query(f"DROP TABLE IF EXISTS {table}", within=CHANGE_WITHIN)
@@ -147,26 +147,26 @@ class PatroniClient:
                 yield
                 session.query(f"DROP TABLE {table}", within=CHANGE_WITHIN)
         finally:
-            if made:
+            if created:
                 self.clear()
 
     def clear(self) -> None:
-        """See `Database.clear`."""
+        """Drop the workload database."""
         with self.anywhere(ADMINISTRATION) as session:
             session.query(f"DROP DATABASE IF EXISTS {DATABASE} WITH (FORCE)", within=CHANGE_WITHIN)
 
     def _make_database(self) -> bool:
-        """Make the workloads' database where it is not there yet; whether it was not. Raises DatabaseError."""
+        """Create the workload database if it is missing; return whether it was created."""
         with self.anywhere(ADMINISTRATION) as session:
-            there = session.query("SELECT 1 FROM pg_database WHERE datname = %s", (DATABASE,), within=CHANGE_WITHIN)
-            if not there:
+            exists = session.query("SELECT 1 FROM pg_database WHERE datname = %s", (DATABASE,), within=CHANGE_WITHIN)
+            if not exists:
                 session.query(f"CREATE DATABASE {DATABASE}", within=CHANGE_WITHIN)
-            return not there
+            return not exists
 
     # --- Patroni ------------------------------------------------------------------------------------------------
 
     def ask(self, member: Member, path: str) -> Reply:
-        """What a member answers to that, asked from its own region."""
+        """GET a path of a member's REST API from its own region."""
         return ask(
             self._dialer,
             member.region,
@@ -178,34 +178,31 @@ class PatroniClient:
         )
 
     def ask_members(self, members: Sequence[Member], path: str) -> list[tuple[Member, Reply]]:
-        """What each of them answers, all asked at once."""
-        if not members:
-            return []
-        with ThreadPoolExecutor(max_workers=len(members), thread_name_prefix="patroni") as pool:
-            return list(zip(members, pool.map(lambda member: self.ask(member, path), members), strict=True))
+        """GET a path from several members concurrently."""
+        return at_once(lambda member: self.ask(member, path), members)
 
     def listed(self) -> tuple[patroni.Listed, ...]:
-        """The members as the first that answers lists them. Raises DatabaseError."""
-        problems = []
+        """Return the member list from the first member that responds. Raises DatabaseError."""
+        errors = []
         for member in self.members:
             try:
-                listed = patroni.read_cluster(self.ask(member, patroni.CLUSTER))
+                members = patroni.read_cluster(self.ask(member, patroni.CLUSTER))
             except (ValueError, KeyError) as error:
-                problems.append(f"{member}: {error}")
+                errors.append(f"{member}: {error}")
                 continue
-            self._names = {each.host: each.name for each in listed}
-            return listed
-        raise DatabaseError("nobody lists the members: " + "; ".join(problems))
+            self._names = {entry.host: entry.name for entry in members}
+            return members
+        raise DatabaseError("cannot list the Patroni members: " + "; ".join(errors))
 
     def settings(self) -> patroni.Settings:
-        """The settings as the first member that answers tells them; they are asked once. Raises DatabaseError."""
-        problems = []
+        """Return the dynamic configuration, cached after the first response. Raises DatabaseError."""
+        errors = []
         for member in self.members if self._settings is None else ():
             try:
                 self._settings = patroni.read_settings(self.ask(member, patroni.SETTINGS))
                 break
             except ValueError as error:
-                problems.append(f"{member}: {error}")
+                errors.append(f"{member}: {error}")
         if self._settings is None:
-            raise DatabaseError("nobody tells the settings: " + "; ".join(problems))
+            raise DatabaseError("cannot read the Patroni configuration: " + "; ".join(errors))
         return self._settings

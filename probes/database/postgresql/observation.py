@@ -1,4 +1,4 @@
-"""The facts: what the members say of themselves, and what clients of every region find."""
+"""Collect the database facts from Patroni's REST API and from SQL sessions in every region."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ WITHIN = timedelta(seconds=5)
 
 REGION, ZONE = "region", "zone"
 PROMPT, TRIES = 0.05, 10
-"""A member is asked for its time until it answers within `PROMPT` (s), at most so often."""
+"""A clock is sampled until the uncertainty interval is this narrow (seconds), at most this many times."""
 
 DURABLE = frozenset({"on", "remote_write", "remote_apply"})
 """Settings of `synchronous_commit` with which a commit waits for a standby."""
@@ -54,12 +54,7 @@ DURABILITY = "SELECT current_setting('synchronous_standby_names'), current_setti
 
 @dataclass(frozen=True)
 class _Met:
-    """Whom a session was with.
-
-    Attributes:
-        address: of the server, as it sees itself.
-        offset: of its clock from the runner's (s); None where answers take too long to tell.
-    """
+    """A server's own IP address, its version and, if measurable, its clock offset from the runner in seconds."""
 
     address: str
     version: str
@@ -67,25 +62,25 @@ class _Met:
 
 
 def observe(database: PatroniClient) -> DatabaseFacts:
-    """Everything that can be seen; what cannot is a gap."""
+    """Collect the database facts. Failed queries become gaps."""
     gaps: list[Gap] = []
-    own = _themselves(database)
-    nodes, names = _nodes(database, own, gaps)
-    met = _meet(database, names)
-    nodes = tuple(replace(node, clock_offset=_offset(node.name, met)) for node in nodes)
+    statuses = _themselves(database)
+    nodes, names = _nodes(database, statuses, gaps)
+    servers = _meet(database, names)
+    nodes = tuple(replace(node, clock_offset=_offset(node.name, servers)) for node in nodes)
     strict = _strict(database, gaps)
     synchronous = _waits(database, strict, gaps)
-    gateways, crossings, large = _served(database, nodes, met, gaps)
+    gateways, small, large = _served(database, nodes, servers, gaps)
     return DatabaseFacts(
         POSTGRESQL,
         version=next((node.version for node in nodes if node.version), ""),
         regions=tuple(dict.fromkeys(node.region for node in nodes if node.region)),
         nodes=nodes,
         gateways=gateways,
-        links=_links(nodes, own, names, gaps),
+        links=_links(nodes, statuses, names, gaps),
         placement=_placement(nodes),
         goals=_goals(database, nodes, synchronous),
-        crossings=crossings,
+        cross_region_reads=small,
         large_rows=large,
         health=_health(database),
         synchronous=synchronous,
@@ -93,31 +88,31 @@ def observe(database: PatroniClient) -> DatabaseFacts:
     )
 
 
-# --- what members say -----------------------------------------------------------------------------------------------
+# --- Patroni REST API -----------------------------------------------------------------------------------------------
 
 
 def _themselves(database: PatroniClient) -> dict[str, tuple[patroni.Member, float | None]]:
-    """Each member in its own words and for how long it has run, by the name that it is to have."""
-    own = {}
+    """Return each responding member's status and uptime in seconds, by planned FQDN."""
+    statuses = {}
     for member, reply in database.ask_members(database.members, patroni.MEMBER):
-        with suppress(ValueError):  # whoever says nothing is told of by the others
-            told = patroni.read_member(reply)
-            own[member.name] = told, (reply.date - told.started).total_seconds() if told.started else None
-    return own
+        with suppress(ValueError):  # /cluster still lists an unresponsive member
+            status = patroni.read_member(reply)
+            statuses[member.name] = status, (reply.date - status.started).total_seconds() if status.started else None
+    return statuses
 
 
 def _nodes(
-    database: PatroniClient, own: dict[str, tuple[patroni.Member, float | None]], gaps: list[Gap]
+    database: PatroniClient, statuses: dict[str, tuple[patroni.Member, float | None]], gaps: list[Gap]
 ) -> tuple[tuple[DatabaseNode, ...], dict[str, str]]:
-    """The nodes as Patroni lists them; their names by their hosts."""
+    """Return the nodes that Patroni lists, and their names by host."""
     try:
-        listed = database.listed()
+        members = database.listed()
     except DatabaseError as error:
         gaps.append(Gap("", "the list of members", str(error), ("nodes", "regions", "links", "placement", "goals")))
         return (), {}
     nodes = []
-    for member in listed:
-        told, uptime = own.get(member.host, (None, None))
+    for member in members:
+        status, uptime = statuses.get(member.host, (None, None))
         nodes.append(
             DatabaseNode(
                 name=member.name,
@@ -125,36 +120,38 @@ def _nodes(
                 locality=f"region={member.region}" if member.region else "",
                 advertised=f"{member.host}:{member.port}",
                 live=member.serving,
-                version=told.version if told else "",
+                version=status.version if status else "",
                 role=member.role,
                 uptime=uptime,
                 timeline=member.timeline,
             )
         )
-    return tuple(nodes), {member.host: member.name for member in listed}
+    return tuple(nodes), {member.host: member.name for member in members}
 
 
 def _links(
     nodes: Sequence[DatabaseNode],
-    own: dict[str, tuple[patroni.Member, float | None]],
+    statuses: dict[str, tuple[patroni.Member, float | None]],
     names: dict[str, str],
     gaps: list[Gap],
 ) -> tuple[NodeLink, ...]:
-    """The connection of each standby with the primary, as the primary sees it."""
+    """Return each standby's replication connection as the primary reports it."""
     primaries = [
-        (names[host], told) for host, (told, _) in own.items() if told.role is NodeRole.PRIMARY and host in names
+        (names[host], status)
+        for host, (status, _) in statuses.items()
+        if status.role is NodeRole.PRIMARY and host in names
     ]
     if len(primaries) != 1:
-        error = f"{len(primaries)} members say that they are the primary, who is to be asked"
+        error = f"{len(primaries)} members report the primary role, expected 1"
         gaps.append(Gap("", "replication connections", error, ("links",)))
         return ()
-    [(primary, told)] = primaries
+    [(primary, status)] = primaries
     return tuple(
         NodeLink(
             node.name,
             primary,
-            healthy=(state := told.senders.get(node.name)) == "streaming",
-            detail=f"its replication is in state {state}" if state else "it has no replication connection",
+            healthy=(state := status.senders.get(node.name)) == "streaming",
+            detail=f"replication state {state}" if state else "no replication connection",
         )
         for node in nodes
         if node.name != primary
@@ -162,7 +159,7 @@ def _links(
 
 
 def _placement(nodes: Sequence[DatabaseNode]) -> tuple[Placement, ...]:
-    """The one unit: every node has all data, and has a vote where no write is acknowledged without it."""
+    """Model the instance as one unit whose voters are the primary and the synchronous standbys."""
     if not nodes:
         return ()
     voters = (NodeRole.PRIMARY, NodeRole.SYNCHRONOUS)
@@ -174,19 +171,19 @@ def _placement(nodes: Sequence[DatabaseNode]) -> tuple[Placement, ...]:
 def _goals(
     database: PatroniClient, nodes: Sequence[DatabaseNode], synchronous: bool | None
 ) -> tuple[SurvivalGoal, ...]:
-    """What all databases of the instance survive."""
+    """Derive the equivalent survival goal, which all databases of the instance share."""
     primary = next((node.region for node in nodes if node.role is NodeRole.PRIMARY), "")
     if not nodes or synchronous is None:
         return ()
-    elsewhere = any(node.role is NodeRole.SYNCHRONOUS and node.region != primary for node in nodes)
-    goal = REGION if synchronous and elsewhere else ZONE
+    remote_standby = any(node.role is NodeRole.SYNCHRONOUS and node.region != primary for node in nodes)
+    goal = REGION if synchronous and remote_standby else ZONE
     regions = tuple(dict.fromkeys(node.region for node in nodes))
-    named = dict.fromkeys((*database.plan.must_survive, DATABASE))
-    return tuple(SurvivalGoal(name, goal, regions, primary) for name in named)
+    names = dict.fromkeys((*database.plan.must_survive, DATABASE))
+    return tuple(SurvivalGoal(name, goal, regions, primary) for name in names)
 
 
 def _strict(database: PatroniClient, gaps: list[Gap]) -> bool | None:
-    """Whether Patroni lets no write be acknowledged without a synchronous standby, as it is set now."""
+    """Return whether strict synchronous mode is on, bypassing the client's cached configuration."""
     replies = database.ask_members(database.members, patroni.SETTINGS)
     for _, reply in replies:
         try:
@@ -206,122 +203,125 @@ def _health(database: PatroniClient) -> tuple[HealthAnswer, ...]:
     )
 
 
-# --- what clients find ----------------------------------------------------------------------------------------------
+# --- SQL ------------------------------------------------------------------------------------------------------------
 
 
 def _meet(database: PatroniClient, names: dict[str, str]) -> dict[str, _Met]:
-    """A session with each member that lets one in; whom it was with, by the member's name."""
-    uncertain = database.fleet.plan.budgets.clock_offset
+    """Query every member that accepts a session; return the results by member name."""
+    max_uncertainty = database.fleet.plan.budgets.clock_offset
 
-    def meet(member: Member) -> _Met | None:
+    def query(member: Member) -> _Met | None:
         try:
             with closing(database.session(member.region, (member,), ADMINISTRATION, within=WITHIN)) as session:
                 [(address, version)] = session.query(WHO, within=WITHIN)
-                return _Met(address, version, clock_offset(session, uncertain))
+                return _Met(address, version, clock_offset(session, max_uncertainty))
         except DatabaseError:
             return None
 
-    return {names.get(member.name, str(member)): met for member, met in at_once(meet, database.members) if met}
+    return {
+        names.get(member.name, str(member)): server for member, server in at_once(query, database.members) if server
+    }
 
 
-def clock_offset(session: SqlSession, uncertain: timedelta) -> float | None:
-    """How far a server's clock is ahead of the runner's (s); None when no answer comes sooner than `uncertain`."""
+def clock_offset(session: SqlSession, max_uncertainty: timedelta) -> float | None:
+    """Return the seconds by which a server's clock leads the runner's; None if latency makes that too uncertain."""
     rounds: list[tuple[float, float, float]] = []
     for _ in range(TRIES):
-        asked = time.time()
-        [(told,)] = session.query(CLOCK, within=WITHIN)
-        rounds.append((asked, told, time.time()))
-        offset, doubt = read_rounds(rounds)
-        if 2 * doubt <= PROMPT:
+        sent = time.time()
+        [(server_time,)] = session.query(CLOCK, within=WITHIN)
+        rounds.append((sent, server_time, time.time()))
+        offset, uncertainty = read_rounds(rounds)
+        if 2 * uncertainty <= PROMPT:
             break
-    return offset if 2 * doubt < uncertain.total_seconds() else None
+    return offset if 2 * uncertainty < max_uncertainty.total_seconds() else None
 
 
-def _offset(name: str, met: dict[str, _Met]) -> float | None:
-    """The mean offset of the other clocks from that of a node."""
-    offsets = {whose: member.offset for whose, member in met.items() if member.offset is not None}
-    own = offsets.pop(name, None)
-    return fmean(offsets.values()) - own if own is not None and offsets else None
+def _offset(name: str, servers: dict[str, _Met]) -> float | None:
+    """Return the mean offset of the other nodes' clocks from this node's."""
+    offsets = {node: member.offset for node, member in servers.items() if member.offset is not None}
+    own_offset = offsets.pop(name, None)
+    return fmean(offsets.values()) - own_offset if own_offset is not None and offsets else None
 
 
 def _waits(database: PatroniClient, strict: bool | None, gaps: list[Gap]) -> bool | None:
-    """Whether a commit waits for another region, as sessions get it without asking."""
+    """Return whether commits wait for a standby under the default session settings."""
     try:
         with database.anywhere(ADMINISTRATION) as session:
             [(standbys, commit)] = session.query(DURABILITY, within=WITHIN)
     except DatabaseError as error:
-        gaps.append(Gap("", "settings of a session", str(error), ("synchronous", "goals")))
+        gaps.append(Gap("", "session settings", str(error), ("synchronous", "goals")))
         return None
     waits = bool(standbys) and commit in DURABLE
     return (strict and waits) if strict is not None else None
 
 
 def _served(
-    database: PatroniClient, nodes: Sequence[DatabaseNode], met: dict[str, _Met], gaps: list[Gap]
+    database: PatroniClient, nodes: Sequence[DatabaseNode], servers: dict[str, _Met], gaps: list[Gap]
 ) -> tuple[tuple[Gateway, ...], tuple[Crossing, ...], tuple[Crossing, ...]]:
-    """What each region's clients find at their entrance, and what they see of each other's rows, small and large."""
-    entered = [gateway for _, gateway in at_once(lambda region: _enter(database, region, nodes, met), database.regions)]
+    """Return the gateways and the cross-region reads of small and large rows."""
+    gateways = [
+        gateway for _, gateway in at_once(lambda region: _enter(database, region, nodes, servers), database.regions)
+    ]
     try:
-        with _writers(database) as (writers, refused):
-            crossings = tuple(small_rows.cross_small_rows(database.regions, writers, refused))
+        with _writers(database) as (writers, errors):
+            small = tuple(small_rows.cross_small_rows(database.regions, writers, errors))
             large = _large_rows(database, writers, gaps)
     except DatabaseError as error:
-        gaps.append(Gap("", "a table to write to", str(error), ("crossings", "large_rows")))
+        gaps.append(Gap("", "the temporary table", str(error), ("cross_region_reads", "large_rows")))
         return (
-            tuple(replace(gateway, written=False, detail=gateway.detail or str(error)) for gateway in entered),
+            tuple(replace(gateway, written=False, detail=gateway.detail or str(error)) for gateway in gateways),
             (),
             (),
         )
-    reading = {crossing.read_in for crossing in crossings if crossing.seen is not None}
+    reading = {read.read_in for read in small if read.seen is not None}
     return (
         tuple(
             replace(
                 gateway,
-                # A client goes on to the next member where that of its region does not answer.
+                # A client fails over to the next member if the local one is down.
                 read=gateway.region in reading or gateway.read,
-                written=gateway.region not in refused,
-                detail=gateway.detail or refused.get(gateway.region, ""),
+                written=gateway.region not in errors,
+                detail=gateway.detail or errors.get(gateway.region, ""),
             )
-            for gateway in entered
+            for gateway in gateways
         ),
-        crossings,
+        small,
         large,
     )
 
 
 def _large_rows(database: PatroniClient, writers: dict[str, SqlSession], gaps: list[Gap]) -> tuple[Crossing, ...]:
-    """Rows of megabytes, each region's once. What came of them counts even where the table cannot be dropped."""
-    found: tuple[Crossing, ...] = ()
+    """Probe large rows, keeping the results even if dropping the table fails."""
+    reads: tuple[Crossing, ...] = ()
     try:
         with database.scratch(large_rows.TABLE, large_rows.COLUMNS):
-            found = tuple(large_rows.cross_large_rows(database.regions, writers))
+            reads = tuple(large_rows.cross_large_rows(database.regions, writers))
     except DatabaseError as error:
-        if not found:
+        if not reads:
             gaps.append(Gap("", "a table for large rows", str(error), ("large_rows",)))
-    return found
+    return reads
 
 
-def _enter(database: PatroniClient, region: str, nodes: Sequence[DatabaseNode], met: dict[str, _Met]) -> Gateway:
-    """Go in by the public Service of a region, as its clients do."""
+def _enter(database: PatroniClient, region: str, nodes: Sequence[DatabaseNode], servers: dict[str, _Met]) -> Gateway:
     host, port = f"{database.plan.public_service}.{zone_of(database.fleet.plan, region)}", database.plan.sql_port
-    entrance = f"{host}:{port}"
+    endpoint = f"{host}:{port}"
     try:
         with closing(database.enter(region, host, within=WITHIN)) as session:
             [(address, version)] = session.query(WHO, within=WITHIN)
             [(cluster,)] = session.query(CLUSTER_ID, within=WITHIN)
     except DatabaseError as error:
-        return Gateway(region, entrance, "", "", "", "", read=False, detail=str(error))
-    name = next((name for name, other in met.items() if other.address == address), address)
-    home = next((node.region for node in nodes if node.name == name), "")
-    return Gateway(region, entrance, name, home, cluster, version, read=True)
+        return Gateway(region, endpoint, "", "", "", "", read=False, detail=str(error))
+    name = next((name for name, other in servers.items() if other.address == address), address)
+    node_region = next((node.region for node in nodes if node.name == name), "")
+    return Gateway(region, endpoint, name, node_region, cluster, version, read=True)
 
 
 @contextmanager
 def _writers(database: PatroniClient) -> Iterator[tuple[dict[str, SqlSession], dict[str, str]]]:
-    """A session that writes for each region, over a table for crossings; why a region has none."""
+    """Create the table for small rows; yield read-write sessions and connection errors, both by region."""
     with database.scratch(small_rows.TABLE, small_rows.COLUMNS):
         writers: dict[str, SqlSession] = {}
-        refused: dict[str, str] = {}
+        errors: dict[str, str] = {}
 
         def connect(region: str) -> SqlSession | DatabaseError:
             try:
@@ -331,11 +331,11 @@ def _writers(database: PatroniClient) -> Iterator[tuple[dict[str, SqlSession], d
 
         for region, session in at_once(connect, database.regions):
             if isinstance(session, DatabaseError):
-                refused[region] = str(session)
+                errors[region] = str(session)
             else:
                 writers[region] = session
         try:
-            yield writers, refused
+            yield writers, errors
         finally:
             for session in writers.values():
                 session.close()

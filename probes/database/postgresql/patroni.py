@@ -1,4 +1,4 @@
-"""What Patroni tells over its REST API, and what that means."""
+"""Parse responses of Patroni's REST API."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ _TTL = 30.0
 
 @dataclass(frozen=True)
 class Listed:
-    """A member as `/cluster` lists it.
+    """An entry of `GET /cluster`.
 
     Attributes:
-        region: its tag, "" for none.
-        state: "running" for the primary, "streaming" for a standby that follows.
+        region: the member's `region` tag, or "".
+        state: "running" for a healthy primary, "streaming" for a healthy standby.
     """
 
     name: str
@@ -40,21 +40,21 @@ class Listed:
 
     @property
     def serving(self) -> bool:
-        """Whether it takes part."""
+        """Whether the member is running or streaming."""
         return self.state in _SERVING
 
 
 @dataclass(frozen=True)
 class Member:
-    """A member as it describes itself.
+    """The response to `GET /patroni`.
 
     Attributes:
-        state: of its PostgreSQL ("running").
-        following: whether a standby receives what the primary writes; None for a primary.
-        store_seen: when it last heard of the store.
-        version: "17.10"; "" when not told.
-        senders: state of each connection of a standby to it, by the standby's name.
-        started: when its PostgreSQL began.
+        state: the state of PostgreSQL, such as "running".
+        streaming: whether a standby receives WAL; None for a primary.
+        dcs_last_seen: the last contact with the DCS.
+        version: such as "17.10"; "" if not reported.
+        senders: the state of each WAL sender, by standby name.
+        started: the postmaster's start time.
     """
 
     state: str
@@ -69,11 +69,11 @@ class Member:
 
 @dataclass(frozen=True)
 class Settings:
-    """What all members have in common.
+    """The response to `GET /config`.
 
     Attributes:
-        ttl: how long the primary may be silent (s).
-        strict: whether no write is acknowledged without a synchronous standby.
+        ttl: the TTL of the leader lock in seconds.
+        strict: whether every commit requires a synchronous standby.
     """
 
     ttl: float
@@ -81,7 +81,7 @@ class Settings:
 
 
 def read_cluster(reply: Reply) -> tuple[Listed, ...]:
-    """The members. Raises ValueError when it is no such answer."""
+    """Parse `GET /cluster`. Raises ValueError if the request failed or the body is not JSON."""
     return tuple(
         Listed(
             name=str(member["name"]),
@@ -97,52 +97,51 @@ def read_cluster(reply: Reply) -> tuple[Listed, ...]:
 
 
 def read_member(reply: Reply) -> Member:
-    """What a member says of itself. Raises ValueError when it is no such answer."""
-    told = _object(reply)
-    role = _role(told.get("role", ""))
-    if role is NodeRole.REPLICA and told.get("sync_standby"):
+    """Parse `GET /patroni`. Raises ValueError if the request failed or the body is not JSON."""
+    body = _object(reply)
+    role = _role(body.get("role", ""))
+    if role is NodeRole.REPLICA and body.get("sync_standby"):
         role = NodeRole.SYNCHRONOUS
-    seen, started, version = told.get("dcs_last_seen"), told.get("postmaster_start_time"), told.get("server_version")
+    seen, started, version = body.get("dcs_last_seen"), body.get("postmaster_start_time"), body.get("server_version")
     return Member(
-        state=str(told.get("state", "")),
+        state=str(body.get("state", "")),
         role=role,
-        following=None if role is NodeRole.PRIMARY else told.get("replication_state") == "streaming",
-        timeline=told.get("timeline"),
+        following=None if role is NodeRole.PRIMARY else body.get("replication_state") == "streaming",
+        timeline=body.get("timeline"),
         store_seen=datetime.fromtimestamp(seen, UTC) if seen else None,
         version=f"{version // 10000}.{version % 10000}" if version else "",
-        senders={sender["application_name"]: sender["state"] for sender in told.get("replication") or ()},
+        senders={sender["application_name"]: sender["state"] for sender in body.get("replication") or ()},
         started=datetime.fromisoformat(started) if started else None,
     )
 
 
 def read_settings(reply: Reply) -> Settings:
-    """The settings. Raises ValueError when it is no such answer."""
-    told = _object(reply)
-    synchronous = str(told.get("synchronous_mode", False)).lower() in ("true", "on", "quorum")
-    return Settings(float(told.get("ttl", _TTL)), synchronous and bool(told.get("synchronous_mode_strict")))
+    """Parse `GET /config`. Raises ValueError if the request failed or the body is not JSON."""
+    body = _object(reply)
+    synchronous = str(body.get("synchronous_mode", False)).lower() in ("true", "on", "quorum")
+    return Settings(float(body.get("ttl", _TTL)), synchronous and bool(body.get("synchronous_mode_strict")))
 
 
 def is_ready(member: Member, settings: Settings, at: datetime) -> bool:
-    """Whether a member serves and knows who may write: one that is cut off from the store may not know it any more.
+    """Return whether a member is running, has reached the DCS within the TTL and, if a standby, is streaming.
 
-    What it last saw of the store is not enough: a member of the store that is cut off itself goes on telling what it
-    remembers. A standby that receives nothing has no primary to follow.
+    DCS contact alone is not enough: a partitioned etcd member keeps serving stale reads.
     """
     fresh = member.store_seen is not None and (at - member.store_seen).total_seconds() <= settings.ttl
     return member.state == "running" and fresh and member.following is not False
 
 
-def _role(told: str) -> NodeRole:
-    if told in _PRIMARY:
+def _role(name: str) -> NodeRole:
+    if name in _PRIMARY:
         return NodeRole.PRIMARY
-    return NodeRole.SYNCHRONOUS if told in _SYNCHRONOUS else NodeRole.REPLICA
+    return NodeRole.SYNCHRONOUS if name in _SYNCHRONOUS else NodeRole.REPLICA
 
 
 def _object(reply: Reply) -> dict[str, Any]:
     if reply.status is None:
         raise ValueError(reply.detail)
     try:
-        told: dict[str, Any] = json.loads(reply.body)
+        body: dict[str, Any] = json.loads(reply.body)
     except ValueError:
-        raise ValueError(f"status {reply.status}, and no JSON") from None
-    return told
+        raise ValueError(f"HTTP {reply.status} with a body that is not JSON") from None
+    return body

@@ -1,4 +1,4 @@
-"""The room for database pods: what they request, and what nodes that they may run on have left for them."""
+"""Compute pod resource requests and the capacity of the nodes on which database pods can be scheduled."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ KEEPING_OUT = ("NoSchedule", "NoExecute")
 
 
 def read_rooms(cluster: Cluster, database: DatabasePlan) -> tuple[NodeRoom, ...]:
-    """What the nodes that database pods may run on have for them. Raises ApiError."""
-    taken: defaultdict[str, dict[str, int]] = defaultdict(dict)
+    """Return the capacity of each node that is eligible for database pods. Raises ApiError."""
+    reserved: defaultdict[str, dict[str, int]] = defaultdict(dict)
     members = []
     for pod in cluster.items("/api/v1/pods"):
         if is_member(pod, database, cluster.region):
             members.append(pod["spec"])
         elif (node := pod["spec"].get("nodeName")) and (pod.get("status") or {}).get("phase") not in ENDED:
             for resource, amount in requested(pod).items():
-                taken[node][resource] = taken[node].get(resource, 0) + amount
+                reserved[node][resource] = reserved[node].get(resource, 0) + amount
     nodes = cluster.items("/api/v1/nodes")
     return tuple(
         NodeRoom(
@@ -35,8 +35,8 @@ def read_rooms(cluster: Cluster, database: DatabasePlan) -> tuple[NodeRoom, ...]
             node["metadata"]["name"],
             cpu=thousandths(allocatable[CPU]),
             memory=whole(allocatable[MEMORY]),
-            cpu_taken=taken[node["metadata"]["name"]].get(CPU, 0),
-            memory_taken=taken[node["metadata"]["name"]].get(MEMORY, 0),
+            cpu_taken=reserved[node["metadata"]["name"]].get(CPU, 0),
+            memory_taken=reserved[node["metadata"]["name"]].get(MEMORY, 0),
         )
         for node in nodes
         if all(may_run_on(node, pod) for pod in members[:1]) and (allocatable := node["status"].get("allocatable"))
@@ -44,7 +44,7 @@ def read_rooms(cluster: Cluster, database: DatabasePlan) -> tuple[NodeRoom, ...]
 
 
 def may_run_on(node: KubeObject, pod_spec: Mapping[str, Any]) -> bool:
-    """Whether taints, the node's cordon and the pod's node selector let it run there. Affinity is not looked at."""
+    """Return whether taints, cordon and nodeSelector allow the pod on the node. Affinity is ignored."""
     spec, labels = node.get("spec") or {}, node["metadata"].get("labels") or {}
     if not (pod_spec.get("nodeSelector") or {}).items() <= labels.items():
         return False
@@ -64,33 +64,33 @@ def _tolerates(toleration: Mapping[str, Any], taint: Mapping[str, Any]) -> bool:
 
 
 def requested(pod: KubeObject) -> dict[str, int]:
-    """What a pod requests: of processors in thousandths, of memory in bytes; what it does not ask for is absent.
+    """Return a pod's effective "cpu" (millicores) and "memory" (bytes) requests, omitting unset ones.
 
-    Containers run together, and init containers before them one after the other, so the larger of both counts.
+    The effective request is the larger of the containers' sum and the largest init container's request.
     """
     spec = pod["spec"]
-    together: dict[str, int] = {}
+    totals: dict[str, int] = {}
     for container in spec["containers"]:
         for resource, amount in _requests(container).items():
-            together[resource] = together.get(resource, 0) + amount
+            totals[resource] = totals.get(resource, 0) + amount
     for container in spec.get("initContainers") or ():
         for resource, amount in _requests(container).items():
-            together[resource] = max(together.get(resource, 0), amount)
-    return together
+            totals[resource] = max(totals.get(resource, 0), amount)
+    return totals
 
 
 def _requests(container: KubeObject) -> dict[str, int]:
     resources = container.get("resources") or {}
-    asked = {**(resources.get("limits") or {}), **(resources.get("requests") or {})}  # a limit alone is a request too
-    measures = {CPU: thousandths, MEMORY: whole}
-    return {resource: measure(asked[resource]) for resource, measure in measures.items() if resource in asked}
+    values = {**(resources.get("limits") or {}), **(resources.get("requests") or {})}  # requests default to limits
+    parsers = {CPU: thousandths, MEMORY: whole}
+    return {resource: parse(values[resource]) for resource, parse in parsers.items() if resource in values}
 
 
 def thousandths(quantity: str | int) -> int:
-    """An amount in thousandths, rounded up."""
+    """Parse a Kubernetes quantity into millicores, rounded up."""
     return ceil(parse_quantity(quantity) * 1000)
 
 
 def whole(quantity: str | int) -> int:
-    """An amount as a whole number, rounded up."""
+    """Parse a Kubernetes quantity into bytes, rounded up."""
     return ceil(parse_quantity(quantity))

@@ -1,4 +1,4 @@
-"""The family "database": what the database tells of itself, through the adapter of its engine."""
+"""Collect the fact family "database" through the engine's adapter."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ if TYPE_CHECKING:
 
 
 def observe_database(mesh: Mesh, probe_set: ProbeSet) -> Database:
-    """Ask the database; one that knows such a thing is also asked to be initialised once more.
+    """Collect the database's status and, for CockroachDB, the result of a second init.
 
-    What was observed through a failing tunnel is discarded: its errors would be attributed to the database.
+    Results from a failing tunnel are discarded, because its errors would be attributed to the database.
 
     Raises:
-        ProbeError: a tunnel failed in both of two attempts.
+        ProbeError: a tunnel failed in both attempts.
     """
     if mesh.fleet.database is None:
         gap = Gap("", "the state of the database", "needs database.access")
@@ -45,10 +45,9 @@ def observe_database(mesh: Mesh, probe_set: ProbeSet) -> Database:
 
 
 def initialised_again(mesh: Mesh, facts: Database) -> Database:
-    """The facts with what a live node says to a further init.
+    """Add the result of running `cockroach init` against a live node.
 
-    A pod that is not known to be one is never asked: where it has not joined the others, and waits for an init, the
-    attempt would make a second database of it.
+    No other pod is ever used: one that has not joined would accept the command and form a second cluster.
     """
     from probes.database.cockroachdb.init import try_init
 
@@ -57,20 +56,20 @@ def initialised_again(mesh: Mesh, facts: Database) -> Database:
     member = next(filter(None, live), None)
     try:
         if member is None:
-            raise ProbeError("no planned pod is known as a live node")
+            raise ProbeError("no planned pod is reported as a live node")
         cluster = mesh.cluster(member.region)
         pods = cluster.items(f"/api/v1/namespaces/{database.namespace(member.region)}/pods")
     except ProbeError as error:
-        return replace(facts, gaps=(*facts.gaps, Gap("", "a further init", str(error), ("init",))))
+        return replace(facts, gaps=(*facts.gaps, Gap("", "a second init", str(error), ("init",))))
     return replace(facts, init=(try_init(cluster, member, database, _shell(pods, member, database)),))
 
 
 def _shell(pods: Sequence[KubeObject], member: Member, database: DatabasePlan) -> Shell:
-    """From where a node is asked: from a client's pod, else from its own."""
+    """Prefer a client pod, and fall back to the member's own container."""
     from probes.database.cockroachdb.init import Shell, clients
 
-    for shell in clients(pods, database):
-        return shell
+    for container in clients(pods, database):
+        return container
     containers = next((pod["spec"]["containers"] for pod in pods if pod["metadata"]["name"] == member.pod), None)
     name = database_container(containers, database.service)["name"] if containers else database.service
     return Shell(member.pod, name, database.certificate_folder)

@@ -1,4 +1,4 @@
-"""The database's pods, as those who knock at them or look into them need to know them."""
+"""List the database's pods with the addresses and mount paths that probes need."""
 
 from __future__ import annotations
 
@@ -12,13 +12,12 @@ from probes.runtime.deploy import ipv4_of
 
 @dataclass(frozen=True)
 class Member:
-    """A database pod that is there.
+    """An existing database pod.
 
     Attributes:
-        name: the pod's.
-        full_name: the one that it is to advertise.
-        address: None as long as it has none.
-        folders: where its containers see volumes other than claimed ones: that is where keys come from.
+        fqdn: the name that it should advertise.
+        address: None until the pod has an IP address.
+        mount_paths: the directories to search for private keys.
     """
 
     region: str
@@ -30,7 +29,7 @@ class Member:
 
 
 def list_members(cluster: Cluster, plan: DatabasePlan) -> list[Member]:
-    """The pods of the database's StatefulSet in a cluster, those left out that are ending. Raises ApiError."""
+    """Return the pods of the database's StatefulSet, except terminating ones. Raises ApiError."""
     namespace = plan.namespace(cluster.region)
     return [
         Member(
@@ -47,15 +46,15 @@ def list_members(cluster: Cluster, plan: DatabasePlan) -> list[Member]:
 
 
 def is_member(pod: KubeObject, database: DatabasePlan, region: str) -> bool:
-    """Whether that is a pod of the database's StatefulSet."""
+    """Return whether a pod belongs to the database's StatefulSet, by namespace and name."""
     metadata = pod["metadata"]
     ordinal = metadata["name"].removeprefix(f"{database.service}-")
     return bool(metadata["namespace"] == database.namespace(region) and ordinal.isdigit())
 
 
 def mounted_folders(pod: KubeObject, plan: DatabasePlan) -> tuple[str, ...]:
-    """Where keys can be in a pod: the planned folder, and whatever is mounted but the database's own volume."""
+    """Return the planned certificate directory and all mount paths except those of PersistentVolumeClaims."""
     claimed = {volume["name"] for volume in pod["spec"].get("volumes") or [] if "persistentVolumeClaim" in volume}
     mounts = (mount for container in pod["spec"]["containers"] for mount in container.get("volumeMounts") or [])
-    folders = [plan.certificate_folder, *(mount["mountPath"] for mount in mounts if mount["name"] not in claimed)]
-    return tuple(dict.fromkeys(folder.rstrip("/") for folder in folders))
+    paths = [plan.certificate_folder, *(mount["mountPath"] for mount in mounts if mount["name"] not in claimed)]
+    return tuple(dict.fromkeys(path.rstrip("/") for path in paths))

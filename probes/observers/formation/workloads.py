@@ -1,6 +1,6 @@
-"""The family "workloads": what the clusters' APIs hold of the database.
+"""Read the database's Kubernetes objects into the fact family "workloads".
 
-Every kind of object is listed on its own, so that a right that is missing for one leaves the others to be judged.
+Each kind is listed separately, so that a missing RBAC permission affects only the checks of that kind.
 """
 
 from __future__ import annotations
@@ -37,18 +37,18 @@ DEFAULT_CLASS = (
     "storageclass.beta.kubernetes.io/is-default-class",
 )
 DEFAULT_GRACE_S = 30.0
-"""What Kubernetes gives a pod that names no time to end."""
+"""The default of `terminationGracePeriodSeconds`."""
 
 
 def observe_database_workloads(mesh: Mesh, probe_set: ProbeSet) -> Workloads:
-    """List them in every cluster, all kinds at once."""
+    """List all kinds in all clusters concurrently. API errors become gaps."""
     plan = mesh.fleet.plan
     database = database_of(plan)
     names = sorted({database.namespace(region.name) for region in plan.regions})
     readers: dict[tuple[str, ...], Callable[[Cluster], Workloads]] = {
         ("stateful_sets", "service_accounts"): lambda cluster: read_stateful_sets(cluster, database),
         ("pods",): lambda cluster: Workloads(pods=read_pods(cluster, database)),
-        ("rooms",): lambda cluster: Workloads(rooms=read_rooms(cluster, database)),
+        ("capacities",): lambda cluster: Workloads(capacities=read_rooms(cluster, database)),
         ("claims",): lambda cluster: read_claims(cluster, database),
         ("storage_classes",): read_storage_classes,
         ("budgets",): lambda cluster: read_budgets(cluster, database),
@@ -56,30 +56,32 @@ def observe_database_workloads(mesh: Mesh, probe_set: ProbeSet) -> Workloads:
         ("namespaces",): lambda cluster: read_namespaces(cluster, names),
     }
     tasks = [(region, parts) for region in mesh.regions for parts in readers]
-    told = mesh.each(tasks, lambda task: task[0], lambda cluster, task: readers[task[1]](cluster))
+    results = mesh.each(tasks, lambda task: task[0], lambda cluster, task: readers[task[1]](cluster))
     gaps = [
-        Gap(region, f"{' and '.join(parts)} of the database".replace("_", " "), str(read), parts)
-        for (region, parts), read in told
-        if isinstance(read, ProbeError)
+        Gap(region, f"{' and '.join(parts)} of the database".replace("_", " "), str(result), parts)
+        for (region, parts), result in results
+        if isinstance(result, ProbeError)
     ]
-    return joined(Workloads, [*(read for _, read in told if isinstance(read, Workloads)), Workloads(gaps=tuple(gaps))])
+    return joined(
+        Workloads, [*(result for _, result in results if isinstance(result, Workloads)), Workloads(gaps=tuple(gaps))]
+    )
 
 
 def read_stateful_sets(cluster: Cluster, database: DatabasePlan) -> Workloads:
-    """The database's StatefulSet, and the account that its pods run as. Raises ApiError."""
+    """Read the database's StatefulSet and the name of its ServiceAccount. Raises ApiError."""
     namespace, region = database.namespace(cluster.region), cluster.region
-    listed = cluster.items(f"/apis/apps/v1/namespaces/{namespace}/statefulsets")
-    own = [found for found in listed if found["metadata"]["name"] == database.service]
-    accounts = [found["spec"]["template"]["spec"].get("serviceAccountName") or "default" for found in own]
+    items = cluster.items(f"/apis/apps/v1/namespaces/{namespace}/statefulsets")
+    matching = [obj for obj in items if obj["metadata"]["name"] == database.service]
+    accounts = [obj["spec"]["template"]["spec"].get("serviceAccountName") or "default" for obj in matching]
     return Workloads(
-        stateful_sets=tuple(read_stateful_set(region, found) for found in own),
+        stateful_sets=tuple(read_stateful_set(region, obj) for obj in matching),
         service_accounts=tuple((region, account) for account in accounts),
     )
 
 
-def read_stateful_set(region: str, found: KubeObject) -> StatefulSet:
-    """A StatefulSet with what its database container runs."""
-    metadata, spec = found["metadata"], found["spec"]
+def read_stateful_set(region: str, obj: KubeObject) -> StatefulSet:
+    """Convert a StatefulSet object to a fact."""
+    metadata, spec = obj["metadata"], obj["spec"]
     template = spec["template"]["spec"]
     container = database_container(template["containers"], metadata["name"])
     claims = spec.get("volumeClaimTemplates") or []
@@ -89,7 +91,7 @@ def read_stateful_set(region: str, found: KubeObject) -> StatefulSet:
         metadata["namespace"],
         metadata["name"],
         wanted=spec.get("replicas", 1),
-        ready=(found.get("status") or {}).get("readyReplicas", 0),
+        ready=(obj.get("status") or {}).get("readyReplicas", 0),
         image=container["image"],
         command=command,
         service=spec.get("serviceName") or "",
@@ -101,7 +103,7 @@ def read_stateful_set(region: str, found: KubeObject) -> StatefulSet:
 
 
 def _literal_environment(container: KubeObject, namespace: str) -> dict[str, str]:
-    """The variables whose value the manifest alone determines; a value may refer to earlier ones."""
+    """Return the variables that the manifest alone determines. A value may refer to earlier variables."""
     values: dict[str, str] = {}
     for variable in container.get("env") or ():
         name, source = variable["name"], variable.get("valueFrom")
@@ -115,23 +117,23 @@ def _literal_environment(container: KubeObject, namespace: str) -> dict[str, str
 
 
 def database_container(containers: Iterable[KubeObject], name: str) -> KubeObject:
-    """The container that is named like its StatefulSet, as in the published manifests; else the first."""
-    listed = list(containers)
-    return next((container for container in listed if container["name"] == name), listed[0])
+    """Return the container named like the StatefulSet, as in the published manifests, or else the first."""
+    items = list(containers)
+    return next((container for container in items if container["name"] == name), items[0])
 
 
 # --- pods ---------------------------------------------------------------------------------------------------------
 
 
 def read_pods(cluster: Cluster, database: DatabasePlan) -> tuple[DatabasePod, ...]:
-    """The database's pods, by their number. Raises ApiError."""
+    """Read the database's pods, sorted by ordinal. Raises ApiError."""
     pods = [pod for pod in _own_pods(cluster, database) if is_member(pod, database, cluster.region)]
     pods.sort(key=lambda pod: int(pod["metadata"]["name"].rpartition("-")[2]))
     return tuple(read_pod(cluster.region, pod, database) for pod in pods)
 
 
 def read_pod(region: str, pod: KubeObject, database: DatabasePlan) -> DatabasePod:
-    """A database pod; restarts and start are those of its database container."""
+    """Convert a Pod object to a fact, using the status of its database container."""
     metadata, spec, status = pod["metadata"], pod["spec"], pod.get("status") or {}
     container = database_container(spec["containers"], database.service)
     states = {state["name"]: state for state in status.get("containerStatuses") or []}
@@ -154,43 +156,43 @@ def read_pod(region: str, pod: KubeObject, database: DatabasePlan) -> DatabasePo
     )
 
 
-# --- volumes, budgets, rights, namespaces -------------------------------------------------------------------------
+# --- volumes, budgets, RBAC, namespaces ---------------------------------------------------------------------------
 
 
 def read_claims(cluster: Cluster, database: DatabasePlan) -> Workloads:
-    """The volume claims of the database's pods. Raises ApiError."""
+    """Read the PersistentVolumeClaims of the database's pods. Raises ApiError."""
     namespace = database.namespace(cluster.region)
-    listed = cluster.items(f"/api/v1/namespaces/{namespace}/persistentvolumeclaims")
-    return Workloads(claims=tuple(read_claim(cluster.region, found) for found in listed if _of_member(found, database)))
+    items = cluster.items(f"/api/v1/namespaces/{namespace}/persistentvolumeclaims")
+    return Workloads(claims=tuple(read_claim(cluster.region, obj) for obj in items if _of_member(obj, database)))
 
 
 def _of_member(claim: KubeObject, database: DatabasePlan) -> bool:
-    """Whether it is made from a template of the StatefulSet: TEMPLATE-POD."""
+    """Match the name TEMPLATE-STATEFULSET-ORDINAL."""
     stem, _, ordinal = claim["metadata"]["name"].rpartition("-")
     return bool(stem.endswith(f"-{database.service}") and ordinal.isdigit())
 
 
-def read_claim(region: str, found: KubeObject) -> VolumeClaim:
-    """A PersistentVolumeClaim."""
-    status, spec = found.get("status") or {}, found["spec"]
+def read_claim(region: str, obj: KubeObject) -> VolumeClaim:
+    """Convert a PersistentVolumeClaim object to a fact."""
+    status, spec = obj.get("status") or {}, obj["spec"]
     size = (status.get("capacity") or {}).get("storage")
     return VolumeClaim(
         region,
-        found["metadata"]["namespace"],
-        found["metadata"]["name"],
+        obj["metadata"]["namespace"],
+        obj["metadata"]["name"],
         phase=status.get("phase") or "Pending",
-        wanted=_requested_storage(found),
+        wanted=_requested_storage(obj),
         size=None if size is None else whole(size),
         storage_class=spec.get("storageClassName") or "",
     )
 
 
 def read_storage_classes(cluster: Cluster) -> Workloads:
-    """The cluster's StorageClasses. Raises ApiError."""
+    """Read the cluster's StorageClasses. Raises ApiError."""
     return Workloads(
         storage_classes=tuple(
-            StorageClass(cluster.region, found["metadata"]["name"], default=_is_default(found))
-            for found in cluster.items("/apis/storage.k8s.io/v1/storageclasses")
+            StorageClass(cluster.region, obj["metadata"]["name"], default=_is_default(obj))
+            for obj in cluster.items("/apis/storage.k8s.io/v1/storageclasses")
         )
     )
 
@@ -201,27 +203,27 @@ def _is_default(storage_class: KubeObject) -> bool:
 
 
 def read_budgets(cluster: Cluster, database: DatabasePlan) -> Workloads:
-    """The disruption budgets of the database's namespace, with the database pods that each picks. Raises ApiError."""
+    """Read the PodDisruptionBudgets of the database's namespace. Raises ApiError."""
     namespace = database.namespace(cluster.region)
     pods = [pod for pod in _own_pods(cluster, database) if is_member(pod, database, cluster.region)]
-    listed = cluster.items(f"/apis/policy/v1/namespaces/{namespace}/poddisruptionbudgets")
-    return Workloads(budgets=tuple(read_budget(cluster.region, found, pods) for found in listed))
+    items = cluster.items(f"/apis/policy/v1/namespaces/{namespace}/poddisruptionbudgets")
+    return Workloads(budgets=tuple(read_budget(cluster.region, obj, pods) for obj in items))
 
 
-def read_budget(region: str, found: KubeObject, pods: Iterable[KubeObject]) -> DisruptionBudget:
-    """A PodDisruptionBudget; a selector that is empty picks every pod, and one that is missing none."""
-    spec = found["spec"]
+def read_budget(region: str, obj: KubeObject, pods: Iterable[KubeObject]) -> DisruptionBudget:
+    """Convert a PodDisruptionBudget to a fact. An empty selector matches all pods, a missing one none (policy/v1)."""
+    spec = obj["spec"]
     selector = spec.get("selector")
     covers = [pod["metadata"]["name"] for pod in pods if selector is not None and selects(selector, pod)]
     limits = [str(spec[name]) if name in spec else "" for name in ("maxUnavailable", "minAvailable")]
     return DisruptionBudget(
-        region, found["metadata"]["namespace"], found["metadata"]["name"], limits[0], limits[1], tuple(sorted(covers))
+        region, obj["metadata"]["namespace"], obj["metadata"]["name"], limits[0], limits[1], tuple(sorted(covers))
     )
 
 
-def selects(selector: Mapping[str, Any], found: KubeObject) -> bool:
-    """Whether a LabelSelector of Kubernetes picks the object."""
-    labels: Mapping[str, str] = found["metadata"].get("labels") or {}
+def selects(selector: Mapping[str, Any], obj: KubeObject) -> bool:
+    """Return whether a LabelSelector matches the object."""
+    labels: Mapping[str, str] = obj["metadata"].get("labels") or {}
     exact = (selector.get("matchLabels") or {}).items() <= labels.items()
     return exact and all(_matches(term, labels) for term in selector.get("matchExpressions") or ())
 
@@ -237,34 +239,34 @@ def _matches(term: Mapping[str, Any], labels: Mapping[str, str]) -> bool:
 
 
 def read_bindings(cluster: Cluster, database: DatabasePlan) -> Workloads:
-    """The namespace's RoleBindings, and ClusterRoleBindings that name its account in any namespace. Raises ApiError."""
+    """Read the namespace's RoleBindings and the ClusterRoleBindings of the ServiceAccount's name. Raises ApiError."""
     namespace = database.namespace(cluster.region)
     local = cluster.items(f"{RBAC}/namespaces/{namespace}/rolebindings")
-    everywhere = [
-        found
-        for found in cluster.items(f"{RBAC}/clusterrolebindings")
+    cluster_wide = [
+        obj
+        for obj in cluster.items(f"{RBAC}/clusterrolebindings")
         if any(
             subject.get("kind") == "ServiceAccount" and subject["name"] == database.service_account
-            for subject in found.get("subjects") or ()
+            for subject in obj.get("subjects") or ()
         )
     ]
-    return Workloads(bindings=tuple(read_binding(cluster.region, found) for found in (*local, *everywhere)))
+    return Workloads(bindings=tuple(read_binding(cluster.region, obj) for obj in (*local, *cluster_wide)))
 
 
-def read_binding(region: str, found: KubeObject) -> Binding:
-    """A RoleBinding, or a ClusterRoleBinding, which is in no namespace."""
-    metadata = found["metadata"]
+def read_binding(region: str, obj: KubeObject) -> Binding:
+    """Convert a RoleBinding or ClusterRoleBinding object to a fact."""
+    metadata = obj["metadata"]
     subjects = [
         Subject(subject.get("kind") or "", subject.get("namespace") or "", subject["name"])
-        for subject in found.get("subjects") or ()
+        for subject in obj.get("subjects") or ()
     ]
-    return Binding(region, metadata.get("namespace") or "", metadata["name"], found["roleRef"]["name"], tuple(subjects))
+    return Binding(region, metadata.get("namespace") or "", metadata["name"], obj["roleRef"]["name"], tuple(subjects))
 
 
 def read_namespaces(cluster: Cluster, names: Iterable[str]) -> Workloads:
-    """Which namespaces of the database, of whichever region, this cluster has. Raises ApiError."""
-    there = [name for name in names if cluster.has_namespace(name)]
-    return Workloads(namespaces=tuple((cluster.region, name) for name in there))
+    """Return those of the named namespaces that exist in the cluster. Raises ApiError."""
+    existing = [name for name in names if cluster.has_namespace(name)]
+    return Workloads(namespaces=tuple((cluster.region, name) for name in existing))
 
 
 def _own_pods(cluster: Cluster, database: DatabasePlan) -> list[KubeObject]:
@@ -272,5 +274,5 @@ def _own_pods(cluster: Cluster, database: DatabasePlan) -> list[KubeObject]:
 
 
 def _requested_storage(claim: KubeObject) -> int | None:
-    wanted = ((claim["spec"].get("resources") or {}).get("requests") or {}).get("storage")
-    return None if wanted is None else whole(wanted)
+    request = ((claim["spec"].get("resources") or {}).get("requests") or {}).get("storage")
+    return None if request is None else whole(request)

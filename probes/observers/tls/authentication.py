@@ -1,7 +1,7 @@
-"""The database's entrances: what they present to other regions, and whom they let in.
+"""Attempt TLS handshakes and logins at every database pod from every region.
 
-One probe pod of each region tries every entrance in one run of the agent. An attempt that must fail stands between two
-that must not: each pod is first and last asked with the credentials that the environment names.
+One probe pod per region makes all attempts in a single agent run. At each database pod, a control login with the
+credentials of `database.access` precedes and follows the attempts that must fail.
 """
 
 from __future__ import annotations
@@ -38,29 +38,29 @@ NODE = "node"
 """The common name of a node's certificate."""
 
 REPLICATOR = "replicator"
-"""Whom the stand-in's nodes log in as, to follow each other."""
+"""The stand-in's replication user."""
 
 DEMONSTRATION_USERS = ("craig", "cockroach")
-PUBLISHED_PASSWORD = "cockroach"  # noqa: S105 - printed in guides, for everybody to read
+PUBLISHED_PASSWORD = "cockroach"  # noqa: S105 - from public tutorials
 LOGIN_DATABASE = "postgres"
-"""CockroachDB has one of that name, too."""
+"""Exists by default in both engines."""
 
 CONSOLE_PATHS = {COCKROACHDB: "/_status/vars"}
 OTHER_CONSOLE_PATH = "/metrics"
-"""What the console port tells without a login, but over TLS only. CockroachDB answers `/health` in the clear, too."""
+"""Paths that need TLS but no login. `/health` is unsuitable: CockroachDB also serves it over plain HTTP."""
 
 NOT_YET = ("53", "57P03", "58", "XX")
-"""Classes and codes of errors that have nothing to do with who asks: no room, starting up, broken."""
+"""SQLSTATE prefixes unrelated to authentication: insufficient resources, starting up, system and internal errors."""
 
 Answer: TypeAlias = dict[str, Any]
 
 
 @dataclass(frozen=True)
 class Credentials:
-    """What to log in with. None of it may reach an argument vector, a log, a fact or a report."""
+    """Valid and forged credentials. They must never appear in an argv, log, fact or report."""
 
     user: str
-    rightful: ClientCredential | None
+    authorized: ClientCredential | None
     password: str
     forged_user: ClientCredential
     forged_node: ClientCredential
@@ -78,7 +78,7 @@ class Handshake:
 
 @dataclass(frozen=True)
 class Entry:
-    """An attempt to get in."""
+    """A login to attempt, or a plain HTTP request on the console port."""
 
     member: Member
     door: DatabaseDoor
@@ -90,80 +90,80 @@ Trial: TypeAlias = Handshake | Entry
 
 
 def observe_entrances(
-    mesh: Mesh, probe_set: ProbeSet, members: Sequence[Member], believed: Sequence[x509.Certificate]
+    mesh: Mesh, probe_set: ProbeSet, members: Sequence[Member], trusted: Sequence[x509.Certificate]
 ) -> tuple[tuple[Presented, ...], tuple[Login, ...], tuple[Gap, ...]]:
-    """Try all of them, from every region."""
+    """Run all handshakes and logins from every region. Probe errors become gaps."""
     plan, access = database_of(mesh.fleet.plan), mesh.fleet.database
-    there = [member for member in members if member.address is not None]
+    addressable = [member for member in members if member.address is not None]
     gaps = [
         Gap(member.region, f"{member.namespace}/{member.name}", "the pod has no address", PARTS)
         for member in members
         if member.address is None
     ]
-    if not there:
+    if not addressable:
         return (), (), tuple(gaps)
     try:
-        credentials = load_credentials(access or DatabaseAccess(user=NODE, authority=""), believed)
+        credentials = load_credentials(access or DatabaseAccess(user=NODE, authority=""), trusted)
     except OSError as error:
         return (), (), (*gaps, Gap("", "credentials of the database", str(error), PARTS))
     sources = {pod.region: pod for pod in reversed(probe_set.on_pods())}
     gaps += [
-        Gap(region, "a probe to connect to the database from", "no probe runs there", PARTS)
+        Gap(region, "database login probes", "no probe pod is running", PARTS)
         for region in mesh.regions
         if region not in sources
     ]
-    trials = {region: list(plan_trials(mesh, plan, region, there, credentials)) for region in sources}
+    probes = {region: list(plan_trials(mesh, plan, region, addressable, credentials)) for region in sources}
     if access is None:  # a rejected login proves nothing without the control login, so none is attempted
-        trials = {
-            region: [trial for trial in planned if isinstance(trial, Handshake) or trial.door is DatabaseDoor.CONSOLE]
-            for region, planned in trials.items()
+        probes = {
+            region: [probe for probe in planned if isinstance(probe, Handshake) or probe.door is DatabaseDoor.CONSOLE]
+            for region, planned in probes.items()
         }
 
     def work(cluster: Cluster, pod: ProbePod) -> dict[str, Any]:
-        targets = [target_of(trial, plan, credentials) for trial in trials[pod.region]]
+        targets = [target_of(probe, plan, credentials) for probe in probes[pod.region]]
         return ask_probe(cluster, pod, {"op": "authenticate", "timeout": TIMEOUT_S, "targets": targets}, within=WITHIN)
 
     presented: list[Presented] = []
     logins: list[Login] = []
-    for pod, told in mesh.each(sources.values(), lambda pod: pod.region, work):
-        if isinstance(told, ProbeError):
-            gaps.append(Gap(pod.region, "entrances of the database, tried from there", str(told), PARTS))
+    for pod, response in mesh.each(sources.values(), lambda pod: pod.region, work):
+        if isinstance(response, ProbeError):
+            gaps.append(Gap(pod.region, "database login probes", str(response), PARTS))
             continue
-        for trial, answer in zip(trials[pod.region], told["targets"], strict=True):
-            if isinstance(trial, Handshake):
-                presented.append(read_handshake(pod.region, trial, answer, believed))
+        for probe, result in zip(probes[pod.region], response["targets"], strict=True):
+            if isinstance(probe, Handshake):
+                presented.append(read_handshake(pod.region, probe, result, trusted))
             else:
-                logins.append(read_entry(pod.region, trial, answer))
+                logins.append(read_entry(pod.region, probe, result))
     return tuple(presented), tuple(logins), tuple(gaps)
 
 
-def load_credentials(access: DatabaseAccess, believed: Sequence[x509.Certificate]) -> Credentials:
-    """What the environment names, and what is made to be refused. Raises OSError when a file cannot be read."""
+def load_credentials(access: DatabaseAccess, trusted: Sequence[x509.Certificate]) -> Credentials:
+    """Load the declared credentials and forge untrusted ones. Raises OSError if a file is unreadable."""
 
     def text(file: str | None) -> str:
         return Path(file).read_text(encoding="utf-8") if file else ""
 
-    rightful = ClientCredential(text(access.certificate), text(access.key)) if access.certificate else None
+    authorized = ClientCredential(text(access.certificate), text(access.key)) if access.certificate else None
     return Credentials(
         access.user,
-        rightful,
+        authorized,
         register(text(access.password).rstrip("\n")),
-        forged_credential(believed[0], access.user),
-        forged_credential(believed[0], NODE),
-        "".join(authority.public_bytes(Encoding.PEM).decode("ascii") for authority in believed),
+        forged_credential(trusted[0], access.user),
+        forged_credential(trusted[0], NODE),
+        "".join(ca.public_bytes(Encoding.PEM).decode("ascii") for ca in trusted),
     )
 
 
 def plan_trials(
     mesh: Mesh, plan: DatabasePlan, source: str, members: Sequence[Member], credentials: Credentials
 ) -> Iterator[Trial]:
-    """What is tried from a region, in an order in which the rightful logins come first and last at each pod."""
+    """Yield the probes to run from a region, with a control login first and last at each pod."""
     for member in members:
-        yield Entry(member, DatabaseDoor.SQL, Attempt.RIGHTFUL, credentials.user)
+        yield Entry(member, DatabaseDoor.SQL, Attempt.AUTHORIZED, credentials.user)
         if member.region != source:
             yield Handshake(member, DatabaseDoor.SQL, member.full_name)
             yield Handshake(member, DatabaseDoor.CONSOLE, member.full_name)
-            # A name of the asking region: whoever is let through with it could play that region's database there.
+            # A certificate that is valid for the source region's name could impersonate that region's nodes.
             yield Handshake(member, DatabaseDoor.SQL, plan.pod_name(source, f"{plan.service}-0"))
         yield Entry(member, DatabaseDoor.CONSOLE, Attempt.PLAINTEXT, "")
         for attempt in (Attempt.PLAINTEXT, Attempt.WITHOUT_CREDENTIALS, Attempt.FOREIGN_CERTIFICATE):
@@ -171,58 +171,60 @@ def plan_trials(
         for user in DEMONSTRATION_USERS:
             yield Entry(member, DatabaseDoor.SQL, Attempt.PUBLISHED_PASSWORD, user)
         yield Entry(member, DatabaseDoor.SQL, Attempt.FOREIGN_NODE, NODE if plan.engine == COCKROACHDB else REPLICATOR)
-        yield Entry(member, DatabaseDoor.SQL, Attempt.RIGHTFUL, credentials.user)
+        yield Entry(member, DatabaseDoor.SQL, Attempt.AUTHORIZED, credentials.user)
 
 
-def target_of(trial: Trial, plan: DatabasePlan, credentials: Credentials) -> dict[str, Any]:
-    """The trial as the agent takes it."""
-    sql = trial.door is DatabaseDoor.SQL
+def target_of(probe: Trial, plan: DatabasePlan, credentials: Credentials) -> dict[str, Any]:
+    """Encode a probe as a target of the agent's request."""
+    sql = probe.door is DatabaseDoor.SQL
     target: dict[str, Any] = {
-        "address": str(trial.member.address),
+        "address": str(probe.member.address),
         "port": plan.sql_port if sql else plan.console_port,
-        "name": trial.member.full_name,
+        "name": probe.member.full_name,
         "upgrade": sql,
         "protocols": [] if sql else ["h2", "http/1.1"],
     }
-    if isinstance(trial, Handshake):
-        return target | {"name": trial.name, "ca": credentials.authority}
-    startup = {"user": trial.user, "database": LOGIN_DATABASE}
-    if trial.attempt is Attempt.PLAINTEXT:
-        said = {"startup": startup} if sql else {"request": base64.b64encode(console_request(trial, plan)).decode()}
-        return target | {"plain": True, "upgrade": False, **said}
-    if trial.attempt is Attempt.FOREIGN_NODE:
+    if isinstance(probe, Handshake):
+        return target | {"name": probe.name, "ca": credentials.authority}
+    startup = {"user": probe.user, "database": LOGIN_DATABASE}
+    if probe.attempt is Attempt.PLAINTEXT:
+        payload = {"startup": startup} if sql else {"request": base64.b64encode(console_request(probe, plan)).decode()}
+        return target | {"plain": True, "upgrade": False, **payload}
+    if probe.attempt is Attempt.FOREIGN_NODE:
         return target | shown(credentials.forged_node) | node_language(plan)
-    if trial.attempt is Attempt.FOREIGN_CERTIFICATE:
+    if probe.attempt is Attempt.FOREIGN_CERTIFICATE:
         return target | shown(credentials.forged_user) | {"startup": startup}
-    if trial.attempt is Attempt.PUBLISHED_PASSWORD:
+    if probe.attempt is Attempt.PUBLISHED_PASSWORD:
         return target | {"startup": startup, "password": PUBLISHED_PASSWORD}
-    if trial.attempt is Attempt.RIGHTFUL and credentials.rightful is None:
-        # A password is said to nobody who has not shown who he is.
+    if probe.attempt is Attempt.AUTHORIZED and credentials.authorized is None:
+        # Send the real password only to a verified server.
         return target | {"startup": startup, "password": credentials.password, "ca": credentials.authority}
-    return target | (shown(credentials.rightful) if trial.attempt is Attempt.RIGHTFUL else {}) | {"startup": startup}
+    return (
+        target | (shown(credentials.authorized) if probe.attempt is Attempt.AUTHORIZED else {}) | {"startup": startup}
+    )
 
 
 def shown(credential: ClientCredential | None) -> dict[str, Any]:
-    """A client's certificate, as the agent takes it."""
+    """Return the target fields for a client certificate."""
     return {"certificate": credential.certificate, "key": credential.key} if credential else {}
 
 
 def node_language(plan: DatabasePlan) -> dict[str, Any]:
-    """How nodes speak to each other: HTTP/2 over TLS (CockroachDB), or replication in PostgreSQL's own protocol."""
+    """Return the target fields for inter-node traffic: gRPC (CockroachDB) or streaming replication (PostgreSQL)."""
     if plan.engine == COCKROACHDB:
         request = base64.b64encode(HTTP2_PREFACE).decode("ascii")
         return {"upgrade": False, "protocols": ["h2"], "request": request}
     return {"startup": {"user": REPLICATOR, "replication": "true"}}
 
 
-def console_request(entry: Entry, plan: DatabasePlan) -> bytes:
-    """A question in the clear."""
+def console_request(probe: Entry, plan: DatabasePlan) -> bytes:
+    """Build the plain HTTP request for the metrics endpoint."""
     path = CONSOLE_PATHS.get(plan.engine, OTHER_CONSOLE_PATH)
-    return f"GET {path} HTTP/1.1\r\nHost: {entry.member.full_name}\r\nConnection: close\r\n\r\n".encode("ascii")
+    return f"GET {path} HTTP/1.1\r\nHost: {probe.member.full_name}\r\nConnection: close\r\n\r\n".encode("ascii")
 
 
-def read_handshake(source: str, trial: Handshake, answer: Answer, believed: Sequence[x509.Certificate]) -> Presented:
-    """What came of a handshake."""
+def read_handshake(source: str, probe: Handshake, answer: Answer, trusted: Sequence[x509.Certificate]) -> Presented:
+    """Convert the agent's handshake result to a fact."""
     chain = [x509.load_der_x509_certificate(base64.b64decode(der)) for der in answer.get("chain", ())]
     if answer["outcome"] != "open":
         verified, detail = None, unreached(answer)
@@ -231,72 +233,72 @@ def read_handshake(source: str, trial: Handshake, answer: Answer, believed: Sequ
     elif "verify_error" in answer:
         verified, detail = False, answer["verify_error"]
     else:
-        verified, detail = False, declined(answer) or answer.get("alert") or answer.get("detail") or "it hung up"
+        verified, detail = False, declined(answer) or answer.get("alert") or answer.get("detail") or "connection closed"
     return Presented(
         source,
-        trial.member.region,
-        trial.member.name,
-        trial.door,
-        trial.name,
-        tuple(describe(chain, believed)),
+        probe.member.region,
+        probe.member.name,
+        probe.door,
+        probe.name,
+        tuple(describe(chain, trusted)),
         verified,
         answer.get("protocol", ""),
         detail,
     )
 
 
-def read_entry(source: str, trial: Entry, answer: Answer) -> Login:
-    """What came of an attempt to get in."""
+def read_entry(source: str, probe: Entry, answer: Answer) -> Login:
+    """Convert the agent's login result to a fact."""
     if answer["outcome"] != "open":
         accepted, detail = None, unreached(answer)
     elif "response" in answer:
         accepted, detail = read_words(answer)
     else:
-        accepted, detail = read_login(answer, plain=trial.attempt is Attempt.PLAINTEXT)
-    member = trial.member
-    return Login(source, member.region, member.name, trial.door, trial.attempt, trial.user, accepted, detail)
+        accepted, detail = read_login(answer, plain=probe.attempt is Attempt.PLAINTEXT)
+    member = probe.member
+    return Login(source, member.region, member.name, probe.door, probe.attempt, probe.user, accepted, detail)
 
 
 def read_login(answer: Answer, *, plain: bool) -> tuple[bool | None, str]:
-    """Whether somebody was logged in, and the server's words; None when it was not about who he is."""
-    asked, code = answer.get("auth_methods", []), answer.get("code", "")
-    words = f"{code} {answer.get('message', '')}".strip()
+    """Return (accepted, detail) for an SQL login; `accepted` is None for a failure unrelated to authentication."""
+    methods, code = answer.get("auth_methods", []), answer.get("code", "")
+    message = f"{code} {answer.get('message', '')}".strip()
     if answer.get("ready"):
         return True, "logged in"
-    if plain and (asked or answer.get("authenticated")):
-        return True, f"goes on without TLS, to {asked[0] if asked else 'a login'}"
+    if plain and (methods or answer.get("authenticated")):
+        return True, f"proceeds to {methods[0] if methods else 'a login'} without TLS"
     if "alert" in answer:
         return False, answer["alert"]
     if code and not code.startswith(NOT_YET):
-        # Who has passed the authentication has got in, unless it is his name that is turned away behind it.
-        inside = bool(answer.get("authenticated")) and not code.startswith("28")
-        return inside, words
+        # An error after AuthenticationOk still counts as accepted, except class 28 (invalid authorization).
+        accepted = bool(answer.get("authenticated")) and not code.startswith("28")
+        return accepted, message
     if code or "verify_error" in answer or declined(answer):
-        return None, words or answer.get("verify_error") or declined(answer)
+        return None, message or answer.get("verify_error") or declined(answer)
     if answer.get("closed"):
-        return False, answer.get("detail") or "hung up"
-    return None, answer.get("detail") or f"asks for {', '.join(asked) or 'nothing'} and says no more"
+        return False, answer.get("detail") or "connection closed"
+    return None, answer.get("detail") or f"login stalled; authentication requested: {', '.join(methods) or 'none'}"
 
 
 def read_words(answer: Answer) -> tuple[bool | None, str]:
-    """Whether who spoke HTTP was answered with anything but a refusal or the way to TLS, and with what."""
-    heard = base64.b64decode(answer["response"])
-    if heard[3:4] == bytes([HTTP2_SETTINGS]):
-        return True, "answered in HTTP/2"
-    if heard.startswith(b"HTTP/1."):
-        line = heard.split(b"\r\n")[0].decode("ascii", "replace")
+    """Return (accepted, detail) for an HTTP request. Only status 200 or an HTTP/2 SETTINGS frame counts as accepted."""
+    received = base64.b64decode(answer["response"])
+    if received[3:4] == bytes([HTTP2_SETTINGS]):
+        return True, "HTTP/2 response"
+    if received.startswith(b"HTTP/1."):
+        line = received.split(b"\r\n")[0].decode("ascii", "replace")
         return line.split()[1:2] == ["200"], line
     if answer.get("closed"):
-        return False, "hung up"
-    return (False, "answered with something else than HTTP") if heard else (None, "said nothing")
+        return False, "connection closed"
+    return (False, "non-HTTP response") if received else (None, "no response")
 
 
 def declined(answer: Answer) -> str:
-    """What the server said to the request for TLS where that was not yes; "" where it was, or where none was made."""
-    said = answer.get("declined")
-    return "" if said is None else f"it has no TLS (answered {said!r} to the request for it)"
+    """Describe a declined SSLRequest; return "" if it was accepted or not sent."""
+    response = answer.get("declined")
+    return "" if response is None else f"the server has no TLS support (SSLRequest returned {response!r})"
 
 
 def unreached(answer: Answer) -> str:
-    """Why there was no connection."""
+    """Describe a failed TCP connection."""
     return f"TCP {answer['outcome']}: {answer.get('detail', '')}"

@@ -1,7 +1,4 @@
-"""Certificates and keys: what is in PEM texts, as facts, and credentials that are made to be refused.
-
-A private key stays in memory, for as long as it takes to tell its public half by its fingerprint.
-"""
+"""Convert X.509 certificates to facts, fingerprint private keys, and forge credentials for negative tests."""
 
 from __future__ import annotations
 
@@ -22,59 +19,51 @@ from analysis.facts import Certificate
 from probes.observers.tls.handshakes import ClientCredential, is_signed_by
 
 PRIVATE_KEY = "PRIVATE KEY-----"
-"""What stands in the first line of every private key in PEM."""
+"""The end of the PEM header of every private key type."""
 
 _KEY = re.compile(r"-----BEGIN ([A-Z ]*)PRIVATE KEY-----.*?-----END \1PRIVATE KEY-----", re.DOTALL)
 
 T = TypeVar("T", bound=x509.ExtensionType)
 
 
-def describe(certificates: Sequence[x509.Certificate], beside: Sequence[x509.Certificate] = ()) -> list[Certificate]:
-    """Certificates as facts.
-
-    Args:
-        certificates: those to describe.
-        beside: others that may have signed them.
-    """
-    known = (*certificates, *beside)
+def describe(certificates: Sequence[x509.Certificate], issuers: Sequence[x509.Certificate] = ()) -> list[Certificate]:
+    """Convert certificates to facts. Their signers are searched among themselves and `issuers`."""
+    known = (*certificates, *issuers)
     return [_describe(certificate, known) for certificate in certificates]
 
 
 def key_fingerprint(pem: str) -> str:
-    """The fingerprint of the public half of the private key in a PEM text, as `Certificate.key`; "" for none.
+    """Return the `Certificate.key` that matches the private key in a PEM text; "" if there is no key.
 
     Raises:
-        ValueError: there is a private key that cannot be read: garbled, protected by a password, or one of several.
+        ValueError: the key is malformed or encrypted, or there are several.
     """
-    if len({each[0] for each in _KEY.finditer(pem)}) > 1:
+    if len({block[0] for block in _KEY.finditer(pem)}) > 1:
         raise ValueError("several private keys in one file")
-    found = _KEY.search(pem)
-    if found is None:
+    match = _KEY.search(pem)
+    if match is None:
         if PRIVATE_KEY in pem:
-            raise ValueError("a private key that has no end")
+            raise ValueError("truncated private key")
         return ""
     try:
-        key = serialization.load_pem_private_key(found[0].encode(), password=None)
+        key = serialization.load_pem_private_key(match[0].encode(), password=None)
     except TypeError:
-        raise ValueError("a private key that is protected by a password") from None
-    except (ValueError, UnsupportedAlgorithm):  # their words may hold parts of it
-        raise ValueError("a private key that cannot be read") from None
+        raise ValueError("password-protected private key") from None
+    except (ValueError, UnsupportedAlgorithm):  # the message might contain key material
+        raise ValueError("malformed or unsupported private key") from None
     return _fingerprint(key.public_key())
 
 
-def forged_credential(authority: x509.Certificate, common_name: str) -> ClientCredential:
-    """A certificate of an authority that bears the given one's name and is another: all that differs is the key.
-
-    It is valid for an hour, for servers and for clients.
-    """
-    own, forger = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
+def forged_credential(real_ca: x509.Certificate, common_name: str) -> ClientCredential:
+    """Issue a one-hour server and client certificate from a CA with the same subject but a different key."""
+    leaf_key, ca_key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
     now = datetime.now(UTC)
 
     def builder(subject: x509.Name, key: ec.EllipticCurvePrivateKey, *, ca: bool) -> x509.CertificateBuilder:
         return (
             x509.CertificateBuilder()
             .subject_name(subject)
-            .issuer_name(authority.subject)
+            .issuer_name(real_ca.subject)
             .public_key(key.public_key())
             .serial_number(x509.random_serial_number())
             .not_valid_before(now - timedelta(hours=1))
@@ -84,12 +73,12 @@ def forged_credential(authority: x509.Certificate, common_name: str) -> ClientCr
 
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
     usages = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
-    certificate = builder(name, own, ca=False).add_extension(usages, critical=False).sign(forger, hashes.SHA256())
-    issuer = builder(authority.subject, forger, ca=True).sign(forger, hashes.SHA256())
+    certificate = builder(name, leaf_key, ca=False).add_extension(usages, critical=False).sign(ca_key, hashes.SHA256())
+    issuer = builder(real_ca.subject, ca_key, ca=True).sign(ca_key, hashes.SHA256())
     pem = serialization.Encoding.PEM
     return ClientCredential(
         (certificate.public_bytes(pem) + issuer.public_bytes(pem)).decode("ascii"),
-        own.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()).decode("ascii"),
+        leaf_key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()).decode("ascii"),
     )
 
 
@@ -123,8 +112,8 @@ def _extension(certificate: x509.Certificate, kind: Callable[..., T]) -> T | Non
 
 
 def _common_name(name: x509.Name) -> str:
-    found = name.get_attributes_for_oid(NameOID.COMMON_NAME)
-    return str(found[0].value) if found else name.rfc4514_string()
+    attributes = name.get_attributes_for_oid(NameOID.COMMON_NAME)
+    return str(attributes[0].value) if attributes else name.rfc4514_string()
 
 
 def _fingerprint(key: PublicKeyTypes) -> str:

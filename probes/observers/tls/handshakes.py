@@ -1,4 +1,4 @@
-"""TLS from the runner's side: what the agent's handshakes showed, and credentials that nobody should accept."""
+"""Build the agent's TLS handshake requests, classify the results, and verify server certificates."""
 
 from __future__ import annotations
 
@@ -19,24 +19,24 @@ from probes.runtime.agent_client import Operation
 
 TIMEOUT_S = 10.0
 PATIENCE_S = 0.7
-"""How long a server may take to refuse a client after the handshake, on top of the way there and back."""
+"""Seconds, in addition to the RTT, to wait for a rejection after the handshake."""
 
 HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes([0, 0, 0, 4, 0, 0, 0, 0, 0])
-"""What an HTTP/2 client says first (RFC 9113, 3.4), with empty settings: who lets it in answers with settings."""
+"""The client connection preface with empty SETTINGS (RFC 9113, 3.4). A server that accepts it sends SETTINGS."""
 
 HTTP2_SETTINGS = 4
 
 
 @dataclass(frozen=True)
 class ClientCredential:
-    """A client's certificate and key, PEM. The key must reach no argument vector, log, fact or report."""
+    """A client certificate and key in PEM. The key must never appear in an argv, log, fact or report."""
 
     certificate: str
     key: str
 
 
 def throwaway_credential(common_name: str) -> ClientCredential:
-    """A certificate that its own key has signed, valid for an hour: an authority that nobody can know."""
+    """Create a self-signed certificate, valid for one hour, that no server should trust."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
     now = datetime.now(UTC)
@@ -61,14 +61,14 @@ def throwaway_credential(common_name: str) -> ClientCredential:
 
 @dataclass(frozen=True)
 class Door:
-    """A TLS server to try.
+    """A TLS server to probe.
 
     Attributes:
-        name: the name that it is asked under.
-        plain: speak without TLS.
-        credential: shown to the server.
-        request: what is said after the handshake.
-        protocols: in which language, by ALPN; the server chooses.
+        name: the SNI hostname.
+        plain: connect without TLS.
+        credential: the client certificate for mTLS.
+        request: sent after the handshake.
+        protocols: offered by ALPN.
     """
 
     address: IPv4Address
@@ -80,53 +80,53 @@ class Door:
     protocols: tuple[str, ...] = ("h2", "http/1.1")
 
 
-def tls_operation(doors: list[Door]) -> Operation:
-    """The agent's operation that tries all these doors at once."""
+def tls_operation(targets: list[Door]) -> Operation:
+    """Build the agent operation that probes all targets concurrently."""
     return {
         "op": "tls",
         "timeout": TIMEOUT_S,
         "alert_timeout": PATIENCE_S,
         "targets": [
             {
-                "address": str(door.address),
-                "port": door.port,
-                "name": door.name,
-                "plain": door.plain,
-                "certificate": door.credential.certificate if door.credential else None,
-                "key": door.credential.key if door.credential else None,
-                "protocols": list(door.protocols),
-                "request": base64.b64encode(door.request).decode("ascii"),
+                "address": str(target.address),
+                "port": target.port,
+                "name": target.name,
+                "plain": target.plain,
+                "certificate": target.credential.certificate if target.credential else None,
+                "key": target.credential.key if target.credential else None,
+                "protocols": list(target.protocols),
+                "request": base64.b64encode(target.request).decode("ascii"),
             }
-            for door in doors
+            for target in targets
         ],
     }
 
 
 def let_in(answer: dict[str, Any]) -> tuple[bool | None, str]:
-    """Whether the server behind a door dealt with us as a client of its own, and its words; None when nobody can tell.
+    """Return (accepted, detail) for a handshake result; `accepted` is None if undetermined.
 
-    Let in is who gets an answer in HTTP, other than a refusal. Refused is who gets an alert, or is hung up on.
+    An HTTP response other than 400, 401 or 403 counts as accepted; a TLS alert or a closed connection as rejected.
     """
     if answer["outcome"] != "open":
         return None, f"TCP {answer['outcome']}: {answer.get('detail', '')}"
     if "alert" in answer:
         return False, str(answer["alert"])
-    heard = base64.b64decode(answer.get("response", ""))
-    if heard[3:4] == bytes([HTTP2_SETTINGS]):
-        return True, "answered in HTTP/2"
-    if heard.startswith(b"HTTP/1."):
-        line = heard.split(b"\r\n")[0].decode("ascii", "replace")
+    received = base64.b64decode(answer.get("response", ""))
+    if received[3:4] == bytes([HTTP2_SETTINGS]):
+        return True, "HTTP/2 response"
+    if received.startswith(b"HTTP/1."):
+        line = received.split(b"\r\n")[0].decode("ascii", "replace")
         return line.split()[1:2] not in (["400"], ["401"], ["403"]), line
-    if heard[:1] == b"\x15":
-        return False, "answered with a TLS alert"
+    if received[:1] == b"\x15":
+        return False, "TLS alert"
     if answer.get("closed"):
-        return False, answer.get("detail") or "hung up"
-    return None, answer.get("detail") or "connected, but nothing was said"
+        return False, answer.get("detail") or "connection closed"
+    return None, answer.get("detail") or "connected, but no response"
 
 
 @dataclass(frozen=True)
 class SeenCertificate:
-    """A server's certificate. See `analysis.facts.StoreCertificate`."""
+    """A server certificate's SANs, issuer (RFC 4514), expiry (ISO 8601) and verification result."""
 
     names: tuple[str, ...]
     issuer: str
@@ -136,30 +136,29 @@ class SeenCertificate:
 
 
 def presented_chain(answer: Mapping[str, Any]) -> list[bytes] | None:
-    """The certificates of a handshake result (DER, leaf first); None if the result does not list them."""
-    return [base64.b64decode(each) for each in answer["chain"]] if "chain" in answer else None
+    """Return the certificates of a handshake result (DER, leaf first); None if the result does not list them."""
+    return [base64.b64decode(encoded) for encoded in answer["chain"]] if "chain" in answer else None
 
 
 def read_certificate(
     der: bytes, name: str, trusted: list[x509.Certificate], chain: Sequence[bytes] | None = ()
 ) -> SeenCertificate:
-    """What a certificate says, and why it would not be accepted for that name ("" when it would).
+    """Verify a server certificate's chain, hostname and validity period.
 
     Args:
         der: the server's certificate.
-        name: the host name or address that clients verify.
+        name: the hostname or IP address that clients verify.
         trusted: the trust anchors.
-        chain: what the server presented with it (DER). If None, an unknown issuer may be an intermediate CA, and
-            decides nothing.
+        chain: the presented chain (DER). If None, an unknown issuer may be an intermediate CA and is inconclusive.
 
     Raises:
-        ValueError: one of them is no certificate.
+        ValueError: a certificate is malformed.
     """
     certificate = x509.load_der_x509_certificate(der)
     names = _names(certificate)
-    distrust = _distrust(certificate, trusted, [x509.load_der_x509_certificate(each) for each in chain or ()])
-    problem = "; ".join(filter(None, (distrust, _misnamed(names, name), _expired(certificate))))
-    undecided = chain is None and problem == distrust and all(ca.subject != certificate.issuer for ca in trusted)
+    chain_error = _distrust(certificate, trusted, [x509.load_der_x509_certificate(encoded) for encoded in chain or ()])
+    problem = "; ".join(filter(None, (chain_error, _misnamed(names, name), _expired(certificate))))
+    undecided = chain is None and problem == chain_error and all(ca.subject != certificate.issuer for ca in trusted)
     return SeenCertificate(
         names,
         certificate.issuer.rfc4514_string(),
@@ -181,7 +180,7 @@ def _names(certificate: x509.Certificate) -> tuple[str, ...]:
 def _distrust(
     certificate: x509.Certificate, trusted: list[x509.Certificate], presented: list[x509.Certificate], depth: int = 0
 ) -> str:
-    """Why no certification path leads to a trust anchor (RFC 5280, 6.1, without name constraints); "" if one does.
+    """Return why no path leads to a trust anchor (RFC 5280, 6.1, without name constraints); "" if one does.
 
     The verifier of `cryptography` enforces the Web PKI profile, which private CAs need not follow.
     """
@@ -192,7 +191,7 @@ def _distrust(
     rest = [ca for ca in presented if ca not in issuers]
     problems += [_expired(ca) or _distrust(ca, trusted, rest, depth + 1) for ca in issuers]
     issuer = certificate.issuer.rfc4514_string()
-    return min(problems, default=f"none of {len(trusted)} trusted authorities has signed it (issuer: {issuer})")
+    return min(problems, default=f"not signed by any of {len(trusted)} trusted CAs (issuer: {issuer})")
 
 
 def _may_issue(ca: x509.Certificate, intermediates_below: int) -> bool:
@@ -204,7 +203,7 @@ def _may_issue(ca: x509.Certificate, intermediates_below: int) -> bool:
 
 
 def is_signed_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
-    """Whether issuer name and signature match; validity and constraints are not checked."""
+    """Return whether issuer name and signature match. Validity and constraints are not checked."""
     try:
         certificate.verify_directly_issued_by(issuer)
     except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
@@ -216,7 +215,7 @@ def _misnamed(names: tuple[str, ...], name: str) -> str:
     _, _, parent = name.partition(".")
     if name in names or (parent and not _is_address(name) and f"*.{parent}" in names):
         return ""
-    return f"it is not valid for {name}"
+    return f"not valid for {name}"
 
 
 def _is_address(name: str) -> bool:
@@ -237,14 +236,10 @@ def _expired(certificate: x509.Certificate) -> str:
 
 
 def load_certificates(pem: str) -> list[x509.Certificate]:
-    """The certificates in a PEM text, keys and remarks left out; none when there are none.
-
-    Raises:
-        ValueError: one of them is garbled.
-    """
+    """Parse all certificates in a PEM text, ignoring other content. Raises ValueError if one is malformed."""
     return x509.load_pem_x509_certificates(pem.encode()) if "BEGIN CERTIFICATE" in pem else []
 
 
 def fingerprint(certificate: x509.Certificate) -> str:
-    """SHA-256 over the certificate, in hex."""
+    """Return the certificate's SHA-256 fingerprint in hexadecimal."""
     return certificate.fingerprint(hashes.SHA256()).hex()

@@ -1,4 +1,4 @@
-"""The family "tls": certificates in Secrets, in database pods and on the wire, and who is let in."""
+"""Collect the fact family "tls": the database's Secrets, mounted keys, TLS handshakes and logins."""
 
 from __future__ import annotations
 
@@ -22,43 +22,43 @@ from probes.runtime.probe_pods import ProbeSet
 
 
 def observe_tls(mesh: Mesh, probe_set: ProbeSet) -> Tls:
-    """Read Secrets and mounted files, and try every entrance, all at once."""
+    """Read Secrets and mounted files and probe the database's ports, concurrently. Errors become gaps."""
     plan, access = database_of(mesh.fleet.plan), mesh.fleet.database
     at = datetime.now(UTC)
     try:
-        believed = load_certificates(Path(access.authority).read_text(encoding="ascii") if access else _ca_bundle(mesh))
-    except (OSError, ValueError, ProbeError) as problem:
+        trusted = load_certificates(Path(access.authority).read_text(encoding="ascii") if access else _ca_bundle(mesh))
+    except (OSError, ValueError, ProbeError) as exc:
         source = access.authority if access else f"Secret {plan.node_secret}"
-        return Tls(at, gaps=(Gap("", "the database's authority", f"{source}: {problem}"),))
+        return Tls(at, gaps=(Gap("", "the database's CA", f"{source}: {exc}"),))
     members: list[Member] = []
     gaps: list[Gap] = []
-    for region, listed in mesh.each_region(lambda cluster: list_members(cluster, plan)):
-        if isinstance(listed, ProbeError):
-            gaps.append(Gap(region, "database pods", str(listed), ("files", "presented", "logins")))
+    for region, pods in mesh.each_region(lambda cluster: list_members(cluster, plan)):
+        if isinstance(pods, ProbeError):
+            gaps.append(Gap(region, "database pods", str(pods), ("files", "presented", "logins")))
             continue
-        members += listed
-        if not listed:
-            error = f"no pod of StatefulSet {plan.service} is there"
+        members += pods
+        if not pods:
+            error = f"StatefulSet {plan.service} has no pods"
             gaps.append(Gap(region, "database pods", error, ("files", "presented", "logins")))
     with ThreadPoolExecutor(max_workers=2, thread_name_prefix="tls") as pool:
-        kept = pool.submit(observe_secrets, mesh, plan, believed)
-        mounted = pool.submit(observe_files, mesh, members)
-        presented, logins, entrance_gaps = observe_entrances(mesh, probe_set, members, believed)
-        (secrets, secret_gaps), (files, file_gaps) = kept.result(), mounted.result()
-    authorities = tuple(describe(believed))
+        secrets_future = pool.submit(observe_secrets, mesh, plan, trusted)
+        files_future = pool.submit(observe_files, mesh, members)
+        presented, logins, login_gaps = observe_entrances(mesh, probe_set, members, trusted)
+        (secrets, secret_gaps), (files, file_gaps) = secrets_future.result(), files_future.result()
+    cas = tuple(describe(trusted))
     return Tls(
         at,
-        authorities,
+        cas,
         secrets,
-        mark_authority_keys(files, authorities, secrets),
+        mark_authority_keys(files, cas, secrets),
         presented,
         logins,
-        (*gaps, *secret_gaps, *file_gaps, *entrance_gaps),
+        (*gaps, *secret_gaps, *file_gaps, *login_gaps),
     )
 
 
 def _ca_bundle(mesh: Mesh) -> str:
-    """The CA that the first region trusts, in PEM. Without `database.access` all regions are compared with it."""
+    """Return the first region's CA bundle in PEM. Without `database.access`, all regions are compared with it."""
     plan, region = database_of(mesh.fleet.plan), mesh.regions[0]
     for secret in mesh.cluster(region).items(f"/api/v1/namespaces/{plan.namespace(region)}/secrets"):
         if secret["metadata"]["name"] == plan.node_secret and (bundle := (secret.get("data") or {}).get("ca.crt")):
@@ -67,9 +67,9 @@ def _ca_bundle(mesh: Mesh) -> str:
 
 
 def mark_authority_keys(
-    files: Iterable[MountedFile], authorities: Iterable[Certificate], secrets: Iterable[SecretEntry]
+    files: Iterable[MountedFile], cas: Iterable[Certificate], secrets: Iterable[SecretEntry]
 ) -> tuple[MountedFile, ...]:
-    """The files, with it noted which of them hold the key of an authority that was seen anywhere."""
-    certificates = (*authorities, *(certificate for entry in secrets for certificate in entry.certificates))
+    """Return the files with `is_ca_key` set for the private key of any planned or observed CA."""
+    certificates = (*cas, *(certificate for entry in secrets for certificate in entry.certificates))
     keys = {certificate.key for certificate in certificates if certificate.authority}
     return tuple(replace(file, authority_key=file.key in keys) for file in files)

@@ -1,7 +1,6 @@
-"""Certificates and keys at rest: in the Secrets of the database's namespaces, and in the files of its pods.
+"""Read certificates and private keys from the database's Secrets and from the files mounted in its pods.
 
-Keys are read here as whoever may list Secrets or run a command in a pod can read them. They are held in memory for as
-long as it takes to tell their public half by its fingerprint.
+This needs the RBAC permissions to list Secrets and to exec. Only the fingerprints of private keys are retained.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from probes.runtime.mesh import Mesh
 FILES_WITHIN = timedelta(seconds=15)
 
 FILES_SCRIPT = r"""
-command -v stat > /dev/null || { echo "the image has no program stat" >&2; exit 3; }
+command -v stat > /dev/null || { echo "stat not found in the image" >&2; exit 3; }
 for folder do
     for file in "$folder"/* "$folder"/*/*; do
         [ -f "$file" ] || continue
@@ -37,40 +36,40 @@ for folder do
 done
 true
 """
-"""Prints of each file its mode, its owner, its path, and what is in it. Any image with a shell has these programs."""
+"""Prints an ASCII record separator, a line "MODE UID PATH" and the content of each file, unless it exceeds 64 KiB."""
 
 UNREADABLE = "?"
 
 
 def observe_secrets(
-    mesh: Mesh, plan: DatabasePlan, believed: Sequence[x509.Certificate]
+    mesh: Mesh, plan: DatabasePlan, trusted: Sequence[x509.Certificate]
 ) -> tuple[tuple[SecretEntry, ...], tuple[Gap, ...]]:
-    """Every entry of every Secret in the database's namespaces."""
+    """Read every entry of every Secret in the database's namespaces."""
     entries: list[SecretEntry] = []
     gaps: list[Gap] = []
-    for region, read in mesh.each_region(lambda cluster: read_secrets(cluster, plan, believed)):
-        if isinstance(read, ProbeError):
-            gaps.append(Gap(region, f"Secrets of namespace {plan.namespace(region)}", str(read), ("secrets",)))
+    for region, result in mesh.each_region(lambda cluster: read_secrets(cluster, plan, trusted)):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap(region, f"Secrets of namespace {plan.namespace(region)}", str(result), ("secrets",)))
         else:
-            entries += read[0]
-            gaps += read[1]
+            entries += result[0]
+            gaps += result[1]
     return tuple(entries), tuple(gaps)
 
 
 def read_secrets(
-    cluster: Cluster, plan: DatabasePlan, believed: Sequence[x509.Certificate]
+    cluster: Cluster, plan: DatabasePlan, trusted: Sequence[x509.Certificate]
 ) -> tuple[list[SecretEntry], list[Gap]]:
-    """Those of one cluster. Raises ApiError."""
+    """Read one cluster's Secret entries. Malformed entries become gaps. Raises ApiError."""
     namespace = plan.namespace(cluster.region)
     entries: list[SecretEntry] = []
     gaps: list[Gap] = []
     for secret in cluster.items(f"/api/v1/namespaces/{namespace}/secrets"):
         name = secret["metadata"]["name"]
         texts = {entry: _text(data) for entry, data in (secret.get("data") or {}).items()}
-        beside = [*believed, *_authorities(texts.values())]
+        issuers = [*trusted, *_authorities(texts.values())]
         for entry, text in sorted(texts.items()):
             try:
-                certificates = describe(load_certificates(text), beside)
+                certificates = describe(load_certificates(text), issuers)
                 key = key_fingerprint(text)
             except ValueError as error:
                 gaps.append(Gap(cluster.region, f"Secret {namespace}/{name}, {entry}", str(error), ("secrets",)))
@@ -80,32 +79,32 @@ def read_secrets(
 
 
 def observe_files(mesh: Mesh, members: Sequence[Member]) -> tuple[tuple[MountedFile, ...], tuple[Gap, ...]]:
-    """The files that are mounted in database pods; which of their keys are an authority's is not known here."""
+    """Read the files mounted in database pods. The caller sets `is_ca_key`."""
 
-    def look(cluster: Cluster, member: Member) -> str:
+    def dump_files(cluster: Cluster, member: Member) -> str:
         command = ["/bin/sh", "-c", FILES_SCRIPT, "sh", *member.folders]
-        done = cluster.exec(member.namespace, member.name, command, within=FILES_WITHIN)
-        if done.exit_code:
-            raise ProbeError(f"{member.region}/{member.name}: {done.stderr.decode('utf-8', 'replace').strip()}")
-        return done.stdout.decode("utf-8", "replace")
+        result = cluster.exec(member.namespace, member.name, command, within=FILES_WITHIN)
+        if result.exit_code:
+            raise ProbeError(f"{member.region}/{member.name}: {result.stderr.decode('utf-8', 'replace').strip()}")
+        return result.stdout.decode("utf-8", "replace")
 
     files: list[MountedFile] = []
     gaps: list[Gap] = []
-    for member, told in mesh.each(members, lambda member: member.region, look):
-        if isinstance(told, ProbeError):
-            gaps.append(Gap(member.region, f"files in {member.namespace}/{member.name}", str(told), ("files",)))
+    for member, output in mesh.each(members, lambda member: member.region, dump_files):
+        if isinstance(output, ProbeError):
+            gaps.append(Gap(member.region, f"files in {member.namespace}/{member.name}", str(output), ("files",)))
         else:
-            found, unread = read_files(member, told)
-            files += found
-            gaps += unread
+            pod_files, pod_gaps = read_files(member, output)
+            files += pod_files
+            gaps += pod_gaps
     return tuple(files), tuple(gaps)
 
 
-def read_files(member: Member, told: str) -> tuple[list[MountedFile], list[Gap]]:
-    """What the script said in a database pod."""
+def read_files(member: Member, output: str) -> tuple[list[MountedFile], list[Gap]]:
+    """Parse the output of FILES_SCRIPT. Unreadable keys become gaps."""
     files: list[MountedFile] = []
     gaps: list[Gap] = []
-    for part in told.split("\x1e")[1:]:
+    for part in output.split("\x1e")[1:]:
         head, _newline, content = part.partition("\n")
         mode, owner, path = head.split(" ", 2)
         try:
@@ -114,14 +113,14 @@ def read_files(member: Member, told: str) -> tuple[list[MountedFile], list[Gap]]
             key = ""
             gaps.append(Gap(member.region, f"{member.name}: {path}", str(error), ("files",)))
         if content == UNREADABLE and path.endswith(".key"):
-            gaps.append(Gap(member.region, f"{member.name}: {path}", "it cannot be read in its pod", ("files",)))
-        secret = PRIVATE_KEY in content
-        files.append(MountedFile(member.region, member.name, path, int(mode, 8), int(owner), secret, key=key))
+            gaps.append(Gap(member.region, f"{member.name}: {path}", "not readable in the pod", ("files",)))
+        has_key = PRIVATE_KEY in content
+        files.append(MountedFile(member.region, member.name, path, int(mode, 8), int(owner), has_key, key=key))
     return files, gaps
 
 
 def _text(data: str) -> str:
-    """The ASCII characters of an entry: PEM blocks may stand among other text."""
+    """Decode an entry, dropping non-ASCII bytes: PEM blocks may be embedded in other text."""
     try:
         return base64.b64decode(data).decode("ascii", "ignore")
     except binascii.Error:
@@ -129,10 +128,10 @@ def _text(data: str) -> str:
 
 
 def _authorities(texts: Iterable[str]) -> list[x509.Certificate]:
-    found: list[x509.Certificate] = []
+    certificates: list[x509.Certificate] = []
     for text in texts:
         try:
-            found += load_certificates(text)
+            certificates += load_certificates(text)
         except ValueError:
-            continue  # told of the entry itself
-    return found
+            continue  # read_secrets reports the gap
+    return certificates

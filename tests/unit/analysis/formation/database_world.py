@@ -1,4 +1,4 @@
-"""A database as facts, of either engine and as planned, to be broken by tests."""
+"""Build conforming database and workload facts of both engines for tests to modify."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ F = TypeVar("F", Database, Workloads)
 def change(
     facts: F, collection: str, alter: Callable[[Any], Any], where: Callable[[Any], bool] = lambda item: True
 ) -> F:
-    """Facts in which `alter` was applied to what `where` picks of a collection; what became None is gone."""
+    """Apply `alter` to the items of a collection that match `where`; a result of None removes the item."""
     items = getattr(facts, collection)
     assert any(where(item) for item in items), f"nothing to change in {collection}"
     changed = [alter(item) if where(item) else item for item in items]
@@ -56,45 +56,46 @@ def change(
 
 
 def at(region: str, *names: str) -> Callable[[Any], bool]:
-    """Picks what is in that region, and bears one of those names, where any is given."""
+    """Return a predicate for items in a region, optionally restricted by name."""
 
-    def chosen(item: Any) -> bool:
+    def matches(item: Any) -> bool:
         return item.region == region and (not names or (getattr(item, "name", "") or item.pod) in names)
 
-    return chosen
+    return matches
 
 
 def join_list(plan: Plan) -> str:
-    """As the published manifests have it."""
+    """Return the join list of the published manifests."""
     return ",".join(member.name.removesuffix(".svc.cluster.local") for member in planned_members(plan))
 
 
 def command(join: str, region: str) -> tuple[str, ...]:
-    """What the container runs."""
     return ("/bin/bash", "-ecx", SCRIPT.format(join=join, region=region))
 
 
 def ranges(plan: Plan) -> tuple[Placement, ...]:
-    """Ranges of CockroachDB: five voters of what matters, three of the rest."""
+    """Return ranges with five voters for system and region-surviving data, and three for the rest."""
     names = [region.name for region in plan.regions]
 
-    def placed(number: int, owner: str, *voters: int, others: tuple[int, ...] = (), system: bool = False) -> Placement:
+    def build_range(
+        number: int, owner: str, *voters: int, others: tuple[int, ...] = (), system: bool = False
+    ) -> Placement:
         replicas = [Replica(str(node), names[(node - 1) // 3], voter=True) for node in voters]
         replicas += [Replica(str(node), names[(node - 1) // 3], voter=False) for node in others]
         return Placement(f"range {number}", owner, tuple(replicas), str(voters[0]), system=system)
 
     return (
-        placed(1, "meta", 1, 2, 4, 5, 7, system=True),
-        placed(2, "system", 1, 4, 5, 7, 8, system=True),
-        placed(70, "timeseries", 1, 4, 7),
-        placed(71, "meshproof.ledger", 1, 2, 4, 5, 7),
-        placed(72, "meshproof.bank", 1, 2, 4, 5, 7),
-        placed(80, "reports.pages", 1, 2, 3, others=(4, 7)),
+        build_range(1, "meta", 1, 2, 4, 5, 7, system=True),
+        build_range(2, "system", 1, 4, 5, 7, 8, system=True),
+        build_range(70, "timeseries", 1, 4, 7),
+        build_range(71, "meshproof.ledger", 1, 2, 4, 5, 7),
+        build_range(72, "meshproof.bank", 1, 2, 4, 5, 7),
+        build_range(80, "reports.pages", 1, 2, 3, others=(4, 7)),
     )
 
 
 def cockroachdb(plan: Plan) -> Database:
-    """Three nodes in each region, as CockroachDB tells of them."""
+    """Return the facts of a healthy CockroachDB cluster with three nodes per region."""
     members = planned_members(plan)
     names = [str(number) for number, _ in enumerate(members, start=1)]
     regions = [region.name for region in plan.regions]
@@ -124,7 +125,7 @@ def cockroachdb(plan: Plan) -> Database:
             SurvivalGoal("defaultdb", None),
         ),
         counts=tuple(ReplicationCount(name, 0, 0) for name in names),
-        crossings=_crossings(plan),
+        cross_region_reads=_crossings(plan),
         large_rows=_large_rows(plan),
         health=_health(plan, "/health", "/health?ready=1"),
         init=(InitTrial(regions[0], "cockroachdb-0", refused=True, detail="already initialized"),),
@@ -134,7 +135,7 @@ def cockroachdb(plan: Plan) -> Database:
 
 
 def postgresql(plan: Plan) -> Database:
-    """One member in each region, the first one the primary, the second one synchronous."""
+    """Return the facts of a primary, a synchronous standby and an asynchronous standby, one per region."""
     members = planned_members(plan)
     roles = (NodeRole.PRIMARY, NodeRole.SYNCHRONOUS, NodeRole.REPLICA)
     names = [f"{member.region}-{member.pod}" for member in members]
@@ -171,7 +172,7 @@ def postgresql(plan: Plan) -> Database:
             ),
         ),
         goals=(SurvivalGoal("meshproof", "region", tuple(region.name for region in plan.regions), members[0].region),),
-        crossings=_crossings(plan),
+        cross_region_reads=_crossings(plan),
         large_rows=_large_rows(plan),
         health=_health(plan, "/liveness", "/readiness"),
         synchronous=True,
@@ -211,7 +212,7 @@ def _health(plan: Plan, *paths: str) -> tuple[HealthAnswer, ...]:
 
 
 def workloads(plan: Plan) -> Workloads:
-    """What Kubernetes holds of it."""
+    """Return conforming Kubernetes objects."""
     database, members = plan.database, planned_members(plan)
     regions = [region.name for region in plan.regions]
     return Workloads(
@@ -254,9 +255,12 @@ def workloads(plan: Plan) -> Workloads:
             for m in members
         ),
         storage_classes=tuple(
-            each
+            storage_class
             for region in regions
-            for each in (StorageClass(region, "gp3", default=True), StorageClass(region, "slow", default=False))
+            for storage_class in (
+                StorageClass(region, "gp3", default=True),
+                StorageClass(region, "slow", default=False),
+            )
         ),
         budgets=tuple(
             DisruptionBudget(
@@ -271,7 +275,7 @@ def workloads(plan: Plan) -> Workloads:
             for region in regions
             for namespace in (region, "")
         ),
-        rooms=tuple(
+        capacities=tuple(
             NodeRoom(region, f"{region}-node-{number}", cpu=4000, memory=16 * GIB, cpu_taken=250, memory_taken=GIB)
             for region in regions
             for number in range(1, 4)

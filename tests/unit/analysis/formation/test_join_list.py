@@ -1,4 +1,4 @@
-"""How a node is started is read out of whatever way its command is written in; a join list is held against the plan."""
+"""Test the parsing of `cockroach start` commands and the join list judge (DB-FORM-007)."""
 
 from dataclasses import replace
 
@@ -18,8 +18,8 @@ def plan():
 
 
 def judge(plan, words, region="us-east-2"):
-    held = change(workloads(plan), "stateful_sets", lambda found: replace(found, command=tuple(words)), at(region))
-    return judge_join_lists(plan, held, cockroachdb(plan))
+    facts = change(workloads(plan), "stateful_sets", lambda sts: replace(sts, command=tuple(words)), at(region))
+    return judge_join_lists(plan, facts, cockroachdb(plan))
 
 
 @pytest.mark.parametrize(
@@ -34,14 +34,14 @@ def judge(plan, words, region="us-east-2"):
         ["bash", "-e", "-c", "test -f x || cockroach start --join a,b --join c --insecure 2>&1 | cat"],
     ],
 )
-def test_a_start_is_found_however_it_is_written(words):
+def test_parses_start_command_variants(words):
     start = read_start(words)
     assert start.verb == "start"
     assert start.values("--join") == ["a,b", "c"]
     assert start.values("--insecure") == [""]
 
 
-def test_substitutions_stay_as_they_are_written():
+def test_preserves_substitutions():
     script = (
         "cockroach start --advertise-host $(hostname -f) --cache $(expr $(free) / 4)MiB --locality region=${R:-a b}"
     )
@@ -55,18 +55,18 @@ def test_substitutions_stay_as_they_are_written():
 
 
 @pytest.mark.parametrize("words", [[], ["sleep", "infinity"], ["/bin/sh", "-c"], ["sh", "-c", "echo cockroach"]])
-def test_what_starts_no_node_is_no_start(words):
+def test_ignores_other_commands(words):
     assert read_start(words) is None
 
 
 @pytest.mark.parametrize("script", ["echo $(date", "echo `date", "echo ${x", "echo 'x"])
-def test_a_script_without_its_end_cannot_be_read(plan, script):
+def test_rejects_unterminated_script(plan, script):
     with pytest.raises(ValueError):
         commands(["sh", "-c", script])
     assert judge(plan, ["sh", "-c", script]).outcome is Outcome.INCONCLUSIVE
 
 
-def test_an_escaped_quotation_is_none():
+def test_parses_escaped_quote():
     assert commands(["sh", "-c", r"echo it\'s \$x; echo y"]) == [["echo", "it's", "$x"], ["echo", "y"]]
 
 
@@ -76,25 +76,25 @@ def test_names_may_be_short_or_full(plan, suffix):
     assert judge(plan, command(names, "us-east-2")).outcome is Outcome.MET
 
 
-def test_names_that_are_made_when_the_pod_starts_cannot_be_judged(plan):
+def test_runtime_names_are_inconclusive(plan):
     names = join_list(plan).replace("cockroachdb-0", "${STATEFULSET_NAME}-0")
     assert judge(plan, command(names, "us-east-2")).outcome is Outcome.INCONCLUSIVE
 
 
-def test_a_misspelt_region_is_told_with_what_was_meant(plan):
+def test_misspelt_region_gets_suggestion(plan):
     verdict = judge(plan, command(join_list(plan).replace("us-west-1", "us-wst-1"), "us-east-2"))
     assert verdict.outcome is Outcome.VIOLATED
-    wrong, missing = verdict.findings
-    assert wrong.subject == "us-east-2: StatefulSet cockroachdb"
+    unplanned, missing = verdict.findings
+    assert unplanned.subject == "us-east-2: StatefulSet cockroachdb"
     assert (
-        "cockroachdb-0.cockroachdb.us-wst-1 is no node of the plan, "
-        "did you mean 'cockroachdb-0.cockroachdb.us-west-1'?" in wrong.observed
+        "cockroachdb-0.cockroachdb.us-wst-1 is not a planned node, "
+        "did you mean 'cockroachdb-0.cockroachdb.us-west-1'?" in unplanned.observed
     )
     assert missing.observed.startswith("cockroachdb-0.cockroachdb.us-west-1, ")
     assert "--join cockroachdb-0.cockroachdb.us-east-1," in verdict.remedy
 
 
-def test_a_list_that_was_not_extended_is_told(plan):
+def test_reports_missing_region(plan):
     short = ",".join(name for name in join_list(plan).split(",") if "us-west-1" not in name)
     (missing,) = judge(plan, command(short, "us-east-2")).findings
     assert missing.observed.endswith("missing")
@@ -103,26 +103,26 @@ def test_a_list_that_was_not_extended_is_told(plan):
 @pytest.mark.parametrize(
     ("words", "observed"),
     [
-        (["cockroach", "start", "--insecure"], "it has none"),
-        (["cockroach", "start-single-node", "--insecure"], "joins nobody"),
-        (["cockroach", "start", "--join", "cockroachdb-0.cockroachdb.us-east-1:26258"], "another port than 26257"),
+        (["cockroach", "start", "--insecure"], "no --join flag"),
+        (["cockroach", "start-single-node", "--insecure"], "joins no cluster"),
+        (["cockroach", "start", "--join", "cockroachdb-0.cockroachdb.us-east-1:26258"], "does not use port 26257"),
     ],
 )
-def test_other_ways_to_join_nobody_are_told(plan, words, observed):
+def test_reports_unusable_join_list(plan, words, observed):
     verdict = judge(plan, words)
     assert verdict.outcome is Outcome.VIOLATED
     assert observed in verdict.findings[0].observed
 
 
-def test_a_command_that_says_nothing_leaves_the_question_open(plan):
+def test_empty_command_is_inconclusive(plan):
     verdict = judge(plan, [])
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "none (image cockroachdb/cockroach:v23.2.5)" in verdict.observed
 
 
-def test_a_region_without_its_stateful_set_leaves_the_question_open(plan):
-    held = change(workloads(plan), "stateful_sets", lambda found: None, at("us-east-2"))
-    assert judge_join_lists(plan, held, cockroachdb(plan)).outcome is Outcome.INCONCLUSIVE
+def test_missing_stateful_set_is_inconclusive(plan):
+    facts = change(workloads(plan), "stateful_sets", lambda sts: None, at("us-east-2"))
+    assert judge_join_lists(plan, facts, cockroachdb(plan)).outcome is Outcome.INCONCLUSIVE
 
 
 def test_one_node_of_a_region_is_too_few(plan):
@@ -142,8 +142,10 @@ def test_one_node_of_a_region_is_too_few(plan):
 def test_variables_of_the_join_list(plan, words, outcome):
     variables = join_variables(words, {"PEERS": join_list(plan), "SECRET": "hidden"})
     assert "SECRET" not in dict(variables)
-    held = change(workloads(plan), "stateful_sets", lambda one: replace(one, command=tuple(words), variables=variables))
-    assert judge_join_lists(plan, held, cockroachdb(plan)).outcome is outcome
+    facts = change(
+        workloads(plan), "stateful_sets", lambda sts: replace(sts, command=tuple(words), variables=variables)
+    )
+    assert judge_join_lists(plan, facts, cockroachdb(plan)).outcome is outcome
 
 
 @pytest.mark.parametrize(
@@ -154,6 +156,6 @@ def test_variables_of_the_join_list(plan, words, outcome):
         (["--store=$(DIR)", "--store=/mnt"], set()),
     ],
 )
-def test_the_volumes_of_the_stores(plan, flags, volumes):
+def test_store_volumes(plan, flags, volumes):
     mounts = (("data", "/cockroach/cockroach-data/"), ("logs", "/cockroach/cockroach-data/logs"), ("extra", "/mnt"))
     assert store_volumes(replace(workloads(plan).stateful_sets[0], command=("start", *flags), mounts=mounts)) == volumes

@@ -1,4 +1,4 @@
-"""Which regions a unit of data cannot lose: by arithmetic, and by taking each region away and counting."""
+"""Test quorum arithmetic against a brute-force model, and the replica placement judges."""
 
 from dataclasses import replace
 
@@ -32,7 +32,7 @@ def unit(*voters, others=(), owner="meshproof.ledger", name="range 99", **fields
     return Placement(name, owner, tuple(replicas), **fields)
 
 
-def beside(database, *more):
+def with_units(database, *more):
     return replace(database, placement=(*database.placement, *more))
 
 
@@ -44,7 +44,7 @@ def observed(verdict):
 
 
 @pytest.mark.parametrize(
-    ("voters", "fatal"),
+    ("voters", "critical"),
     [
         ((A, A, B, B, C), ()),
         ((A, B, C), ()),
@@ -57,20 +57,22 @@ def observed(verdict):
         ((A, A, B, B, C, C, ""), ()),
     ],
 )
-def test_a_majority_must_be_left_without_any_one_region(voters, fatal):
-    assert fatal_regions(shape_of(unit(*voters)), primary=False) == fatal
+def test_raft_needs_surviving_majority(voters, critical):
+    assert fatal_regions(shape_of(unit(*voters)), primary=False) == critical
 
 
-@pytest.mark.parametrize(("voters", "fatal"), [((A, B), ()), ((A, A), (A,)), ((A,), (A,)), ((A, ""), (A,)), ((), (C,))])
-def test_with_a_primary_one_voter_must_be_left(voters, fatal):
-    assert fatal_regions(shape_of(unit(*voters, others=(C,))), primary=True) == fatal
+@pytest.mark.parametrize(
+    ("voters", "critical"), [((A, B), ()), ((A, A), (A,)), ((A,), (A,)), ((A, ""), (A,)), ((), (C,))]
+)
+def test_primary_standby_needs_one_surviving_voter(voters, critical):
+    assert fatal_regions(shape_of(unit(*voters, others=(C,))), primary=True) == critical
 
 
 REGIONS = st.sampled_from([A, B, C, "eu", "ap"])
 
 
 @given(st.lists(REGIONS, max_size=7), st.lists(REGIONS, max_size=4), st.booleans())
-def test_arithmetic_agrees_with_taking_regions_away(voters, others, primary):
+def test_matches_brute_force_model(voters, others, primary):
     placement = unit(*voters, others=others)
     naive = []
     for lost in sorted({replica.region for replica in placement.replicas}):
@@ -84,8 +86,8 @@ def test_arithmetic_agrees_with_taking_regions_away(voters, others, primary):
 
 @given(st.lists(REGIONS, min_size=1, max_size=7), st.data())
 def test_a_voter_of_unknown_region_never_makes_a_unit_safer(voters, data):
-    place = data.draw(st.integers(0, len(voters) - 1))
-    unknown = [*voters[:place], "", *voters[place + 1 :]]
+    index = data.draw(st.integers(0, len(voters) - 1))
+    unknown = [*voters[:index], "", *voters[index + 1 :]]
     known = {region for region in voters if region in unknown}
     before = set(fatal_regions(shape_of(unit(*voters)), primary=False))
     assert before & known <= set(fatal_regions(shape_of(unit(*unknown)), primary=False))
@@ -99,73 +101,73 @@ def test_order_and_names_of_replicas_do_not_matter(voters):
 # --- DB-FORM-014 --------------------------------------------------------------------------------------------------
 
 
-def test_copies_in_two_regions_only_are_told_once_for_all_units_alike(plan, database):
-    verdict = judge_spread(plan, beside(database, *(unit(A, A, B, name=f"range {n}") for n in range(90, 96))))
+def test_groups_ranges_with_same_layout(plan, database):
+    verdict = judge_spread(plan, with_units(database, *(unit(A, A, B, name=f"range {n}") for n in range(90, 96))))
     assert verdict.outcome is VIOLATED
     assert observed(verdict) == [
         f"meshproof.ledger (range 90, range 91, range 92 and 3 more) in {A} and {B}: voters: 2 in {A}, 1 in {B}"
     ]
 
 
-def test_a_region_with_the_majority_is_told(plan, database):
-    verdict = judge_spread(plan, beside(database, unit(A, A, A, B, C)))
+def test_reports_majority_in_one_region(plan, database):
+    verdict = judge_spread(plan, with_units(database, unit(A, A, A, B, C)))
     assert observed(verdict) == [f"meshproof.ledger (range 99) in {A}: voters: 3 in {A}, 1 in {B}, 1 in {C}"]
     assert verdict.findings[0].expected == f"to survive the loss of {A}"
 
 
-def test_a_system_range_is_told_first_and_as_what_it_is(plan, database):
-    verdict = judge_spread(plan, beside(database, unit(A, A, B), unit(A, A, A, B, C, owner="system", system=True)))
+def test_reports_system_ranges_first(plan, database):
+    verdict = judge_spread(plan, with_units(database, unit(A, A, B), unit(A, A, A, B, C, owner="system", system=True)))
     assert verdict.findings[0].subject == f"system (range 99) in {A}"
-    assert verdict.cause == "without it the whole database stops"
+    assert verdict.cause == "the entire cluster depends on this system data"
 
 
-def test_data_that_need_not_survive_may_end_with_its_region(plan, database):
-    kept = beside(database, unit(A, A, A, others=(B, C), owner="reports.more"))
-    assert judge_spread(plan, kept).outcome is MET
-    unknown = replace(kept, gaps=(Gap(A, "survival goals", "no rights", ("goals",)),))
+def test_zone_goal_is_exempt_from_region_quorum(plan, database):
+    zonal = with_units(database, unit(A, A, A, others=(B, C), owner="reports.more"))
+    assert judge_spread(plan, zonal).outcome is MET
+    unknown = replace(zonal, gaps=(Gap(A, "survival goals", "permission denied", ("goals",)),))
     assert judge_spread(plan, unknown).outcome is INCONCLUSIVE
 
 
-def test_replicas_that_are_moving_are_not_yet_a_violation(plan, database):
-    verdict = judge_spread(plan, beside(database, unit(A, A, B, moving=True)))
+def test_rebalancing_is_inconclusive(plan, database):
+    verdict = judge_spread(plan, with_units(database, unit(A, A, B, moving=True)))
     assert verdict.outcome is INCONCLUSIVE
-    assert "not yet" in verdict.observed
+    assert "rebalancing in progress" in verdict.observed
 
 
-def test_a_locality_without_its_region_shows_as_such(plan, database):
-    verdict = judge_spread(plan, beside(database, unit(A, B, "")))
+def test_cause_names_missing_region_tier(plan, database):
+    verdict = judge_spread(plan, with_units(database, unit(A, B, "")))
     assert verdict.outcome is VIOLATED
-    assert verdict.cause == "the locality of a node lacks its region"
+    assert verdict.cause == "a node's locality has no region tier"
 
 
 @pytest.fixture
-def standing_in():
+def stand_in():
     plan = aws_calico("demo").plan
     return plan, postgresql(plan)
 
 
-def test_the_stand_in_needs_a_synchronous_standby_elsewhere(standing_in):
-    plan, database = standing_in
-    alone = change(
+def test_the_stand_in_needs_a_synchronous_standby_elsewhere(stand_in):
+    plan, database = stand_in
+    single_voter = change(
         database,
         "placement",
-        lambda placed: replace(
-            placed, replicas=tuple(replace(each, voter=each.node == placed.leader) for each in placed.replicas)
+        lambda placement: replace(
+            placement, replicas=tuple(replace(item, voter=item.node == placement.leader) for item in placement.replicas)
         ),
     )
-    verdict = judge_spread(plan, alone)
-    assert observed(verdict) == [f"all databases (instance) in {A}: voters: 1 in {A}; others in {B} and {C}"]
+    verdict = judge_spread(plan, single_voter)
+    assert observed(verdict) == [f"all databases (instance) in {A}: voters: 1 in {A}; non-voters in {B} and {C}"]
 
 
-def test_the_stand_in_must_wait_for_its_standby(standing_in):
-    plan, database = standing_in
+def test_the_stand_in_must_wait_for_its_standby(stand_in):
+    plan, database = stand_in
     verdict = judge_spread(plan, replace(database, synchronous=False))
-    assert observed(verdict) == ["synchronous replication: it waits for none"]
+    assert observed(verdict) == ["synchronous replication: commits do not require a standby"]
 
 
-def test_a_member_that_is_gone_leaves_copies_in_two_regions(standing_in):
-    plan, database = standing_in
-    two = change(database, "placement", lambda placed: replace(placed, replicas=placed.replicas[:2]))
+def test_lost_member_leaves_too_few_regions(stand_in):
+    plan, database = stand_in
+    two = change(database, "placement", lambda placement: replace(placement, replicas=placement.replicas[:2]))
     assert judge_spread(plan, two).outcome is VIOLATED
 
 
@@ -181,22 +183,22 @@ def test_a_member_that_is_gone_leaves_copies_in_two_regions(standing_in):
         (ReplicationCount("4", 0, None), INCONCLUSIVE),
     ],
 )
-def test_a_node_that_counts_ranges_is_told(database, count, outcome):
-    broken = change(database, "counts", lambda _: count, lambda each: each.node == "4")
+def test_reports_unhealthy_range_counts(database, count, outcome):
+    broken = change(database, "counts", lambda _: count, lambda item: item.node == "4")
     verdict = judge_counts(broken)
     assert verdict.outcome is outcome
     assert verdict.findings[0].subject == f"{B}: node 4"
 
 
-def test_a_node_without_its_count_leaves_the_question_open(database):
-    broken = change(database, "counts", lambda _: None, lambda each: each.node == "4")
+def test_missing_metrics_are_inconclusive(database):
+    broken = change(database, "counts", lambda _: None, lambda item: item.node == "4")
     assert judge_counts(broken).outcome is INCONCLUSIVE
 
 
 @pytest.mark.parametrize(("unavailable", "outcome"), [(0, INCONCLUSIVE), (1, VIOLATED)])
-def test_while_replicas_move_only_what_is_unavailable_counts(database, unavailable, outcome):
-    moving = beside(database, unit(A, B, moving=True))
-    broken = change(moving, "counts", lambda each: replace(each, underreplicated=2, unavailable=unavailable))
+def test_only_unavailable_ranges_violate_during_rebalancing(database, unavailable, outcome):
+    moving = with_units(database, unit(A, B, moving=True))
+    broken = change(moving, "counts", lambda item: replace(item, underreplicated=2, unavailable=unavailable))
     assert judge_counts(broken).outcome is outcome
 
 
@@ -207,58 +209,60 @@ def goals(database, **changes):
     return change(database, "goals", lambda goal: replace(goal, **changes), lambda goal: goal.database == "meshproof")
 
 
-def test_a_zone_goal_is_reported_with_the_region_that_must_not_be_lost(plan, database):
+def test_zone_goal_warning_names_critical_region(plan, database):
     verdict = judge_zone_goals(plan, database)
     assert verdict.outcome is MET
-    assert verdict.warnings == (f"database reports cannot survive the loss of a region: its data ends with {A}",)
+    assert verdict.warnings == (
+        f"database reports cannot survive the loss of a region: its availability depends on {A}",
+    )
 
 
-def test_a_database_that_must_survive_needs_the_goal_for_it(plan, database):
+def test_must_survive_rejects_zone_goal(plan, database):
     verdict = judge_zone_goals(plan, goals(database, goal="zone"))
     assert verdict.outcome is VIOLATED
     assert verdict.findings[0].subject == "database meshproof"
     assert "SURVIVE REGION FAILURE" in verdict.remedy
 
 
-def test_the_stand_in_without_a_synchronous_standby_is_told_as_what_it_cannot_survive(standing_in):
-    plan, database = standing_in
-    loose = goals(database, goal="zone")
-    loose = change(
-        loose,
+def test_asynchronous_stand_in_violates_survival_goal(stand_in):
+    plan, database = stand_in
+    asynchronous = goals(database, goal="zone")
+    asynchronous = change(
+        asynchronous,
         "placement",
-        lambda placed: replace(
-            placed, replicas=tuple(replace(each, voter=each.node == placed.leader) for each in placed.replicas)
+        lambda placement: replace(
+            placement, replicas=tuple(replace(item, voter=item.node == placement.leader) for item in placement.replicas)
         ),
     )
-    verdict = judge_zone_goals(plan, loose)
+    verdict = judge_zone_goals(plan, asynchronous)
     assert verdict.outcome is VIOLATED
-    assert verdict.findings[0].observed == f'its goal is "zone": its data ends with {A}'
+    assert verdict.findings[0].observed == f'its goal is "zone": its availability depends on {A}'
     assert "synchronous_mode" in verdict.remedy
 
 
 @pytest.mark.parametrize(("voters", "outcome"), [((A, B, C), MET), ((A, A, B), VIOLATED)])
-def test_without_a_goal_the_placement_of_today_counts(plan, database, voters, outcome):
+def test_placement_decides_without_goal(plan, database, voters, outcome):
     without = goals(database, goal=None)
     without = replace(without, placement=(unit(*voters),))
     verdict = judge_zone_goals(plan, without)
     assert verdict.outcome is outcome
-    assert outcome is VIOLATED or "nothing demands that" in verdict.warnings[0]
+    assert outcome is VIOLATED or "has no survival goal" in verdict.warnings[0]
 
 
-def test_a_database_that_is_not_there_is_not_known_to_survive(plan, database):
+def test_missing_database_is_inconclusive(plan, database):
     verdict = judge_zone_goals(replace(plan, database=replace(plan.database, must_survive=("orders",))), database)
     assert (verdict.outcome, verdict.findings[0].subject) == (INCONCLUSIVE, "database orders")
 
 
 def test_without_any_goal_there_is_nothing_to_report(plan, database):
     none = change(database, "goals", lambda goal: replace(goal, goal=None))
-    careless = replace(plan, database=replace(plan.database, must_survive=()))
-    assert judge_zone_goals(careless, none).outcome is MET
-    unseen = replace(none, goals=(), gaps=(Gap(A, "survival goals", "no rights", ("goals",)),))
+    undeclared = replace(plan, database=replace(plan.database, must_survive=()))
+    assert judge_zone_goals(undeclared, none).outcome is MET
+    unseen = replace(none, goals=(), gaps=(Gap(A, "survival goals", "permission denied", ("goals",)),))
     assert judge_zone_goals(plan, unseen).outcome is INCONCLUSIVE
 
 
-def test_without_a_goal_an_unread_placement_proves_nothing(plan, database):
+def test_unread_placement_without_goal_is_inconclusive(plan, database):
     gap = Gap("", "placement", "statement timeout", ("placement",))
     unread = replace(goals(database, goal=None), placement=(), gaps=(gap,))
     assert judge_zone_goals(plan, unread).outcome is INCONCLUSIVE

@@ -1,4 +1,4 @@
-"""What the judges say of the database's objects in Kubernetes: pods, volumes, room, budgets, namespaces, bindings."""
+"""Test the judges of the database's pods, volumes, node capacity, disruption budgets, namespaces and role bindings."""
 
 from dataclasses import replace
 
@@ -28,17 +28,17 @@ def plan():
 
 
 @pytest.fixture
-def held(plan):
+def objects(plan):
     return workloads(plan)
 
 
-def told(verdict):
+def findings(verdict):
     return [f"{finding.subject}: {finding.observed}" for finding in verdict.findings]
 
 
-def lacking(held, collection, region=B):
-    """The facts without a region's, and with a gap in their place."""
-    without = change(held, collection, lambda item: None, at(region))
+def with_gap(objects, collection, region=B):
+    """Replace a region's items with a gap."""
+    without = change(objects, collection, lambda item: None, at(region))
     return replace(without, gaps=(Gap(region, f"{collection} of the database", "403: forbidden", (collection,)),))
 
 
@@ -49,13 +49,13 @@ def lacking(held, collection, region=B):
         (judge_pods_apart, "pods"),
         (judge_volumes, "claims"),
         (judge_volumes, "storage_classes"),
-        (judge_room, "rooms"),
+        (judge_room, "capacities"),
         (judge_disruption_budget, "budgets"),
         (judge_bindings, "bindings"),
     ],
 )
-def test_what_could_not_be_listed_leaves_the_question_open(plan, held, judge, collection):
-    verdict = judge(plan, lacking(held, collection))
+def test_list_error_is_inconclusive(plan, objects, judge, collection):
+    verdict = judge(plan, with_gap(objects, collection))
     assert verdict.outcome is INCONCLUSIVE
     assert B in verdict.observed
 
@@ -63,114 +63,119 @@ def test_what_could_not_be_listed_leaves_the_question_open(plan, held, judge, co
 # --- pods ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_pod_that_is_not_ready_is_told_with_its_phase(plan, held):
-    broken = change(held, "stateful_sets", lambda found: replace(found, ready=2), at(B))
+def test_reports_unready_pod_with_phase(plan, objects):
+    broken = change(objects, "stateful_sets", lambda sts: replace(sts, ready=2), at(B))
     broken = change(broken, "pods", lambda pod: replace(pod, ready=False, phase="Pending"), at(B, "cockroachdb-2"))
     verdict = judge_pods_ready(plan, broken)
-    assert told(verdict) == [f"{B}: StatefulSet cockroachdb: 2 of 3 Ready; cockroachdb-2 is Pending"]
+    assert findings(verdict) == [f"{B}: StatefulSet cockroachdb: 2 of 3 Ready; cockroachdb-2 is Pending"]
 
 
-def test_a_stateful_set_that_was_scaled_is_told(plan, held):
-    broken = change(held, "stateful_sets", lambda found: replace(found, wanted=2, ready=2), at(B))
-    assert judge_pods_ready(plan, broken).cause == "it was scaled"
+def test_reports_scaled_stateful_set(plan, objects):
+    broken = change(objects, "stateful_sets", lambda sts: replace(sts, wanted=2, ready=2), at(B))
+    assert judge_pods_ready(plan, broken).cause == "the StatefulSet was scaled"
 
 
-def test_a_stateful_set_that_is_not_there_is_told(plan, held):
-    broken = change(held, "stateful_sets", lambda found: None, at(B))
-    assert told(judge_pods_ready(plan, broken)) == [f"{B}: StatefulSet {B}/cockroachdb: it is not there"]
+def test_reports_missing_stateful_set(plan, objects):
+    broken = change(objects, "stateful_sets", lambda sts: None, at(B))
+    assert findings(judge_pods_ready(plan, broken)) == [f"{B}: StatefulSet {B}/cockroachdb: not found"]
 
 
-def test_two_pods_on_one_node_are_told(plan, held):
-    broken = change(held, "pods", lambda pod: replace(pod, node="n1"), lambda pod: at(C)(pod) and pod.name[-1] != "2")
-    assert told(judge_pods_apart(plan, broken)) == [f"{C}: node n1: cockroachdb-0 and cockroachdb-1"]
+def test_reports_colocated_pods(plan, objects):
+    broken = change(
+        objects, "pods", lambda pod: replace(pod, node="n1"), lambda pod: at(C)(pod) and pod.name[-1] != "2"
+    )
+    assert findings(judge_pods_apart(plan, broken)) == [f"{C}: node n1: cockroachdb-0 and cockroachdb-1"]
 
 
-def test_pods_without_a_node_are_not_on_the_same_one(plan, held):
-    broken = change(held, "pods", lambda pod: replace(pod, node=""), lambda pod: at(C)(pod) and pod.name[-1] != "2")
+def test_ignores_unscheduled_pods(plan, objects):
+    broken = change(objects, "pods", lambda pod: replace(pod, node=""), lambda pod: at(C)(pod) and pod.name[-1] != "2")
     assert judge_pods_apart(plan, broken).outcome is MET
 
 
 # --- volumes ------------------------------------------------------------------------------------------------------
 
 
-def test_a_cluster_without_a_default_class_is_told(plan, held):
-    broken = change(held, "storage_classes", lambda each: replace(each, default=False), at(B))
-    assert told(judge_volumes(plan, broken)) == [f"cluster {B}: none of gp3 and slow is"]
-    broken = change(held, "storage_classes", lambda each: None, at(B))
-    assert told(judge_volumes(plan, broken)) == [f"cluster {B}: there is no StorageClass"]
+def test_reports_missing_default_class(plan, objects):
+    broken = change(objects, "storage_classes", lambda sc: replace(sc, default=False), at(B))
+    assert findings(judge_volumes(plan, broken)) == [f"cluster {B}: no default among StorageClasses gp3 and slow"]
+    broken = change(objects, "storage_classes", lambda sc: None, at(B))
+    assert findings(judge_volumes(plan, broken)) == [f"cluster {B}: there is no StorageClass"]
 
 
-def test_a_second_default_class_is_remarked(plan, held):
-    more = replace(held, storage_classes=(*held.storage_classes, StorageClass(B, "other", default=True)))
+def test_second_default_class_is_a_warning(plan, objects):
+    more = replace(objects, storage_classes=(*objects.storage_classes, StorageClass(B, "other", default=True)))
     verdict = judge_volumes(plan, more)
     assert (verdict.outcome, len(verdict.warnings)) == (MET, 1)
 
 
-def test_a_claim_that_is_not_bound_is_told(plan, held):
+def test_reports_unbound_claim(plan, objects):
     broken = change(
-        held,
+        objects,
         "claims",
         lambda claim: replace(claim, phase="Pending", size=None, storage_class=""),
         at(B, "datadir-cockroachdb-1"),
     )
     verdict = judge_volumes(plan, broken)
-    assert told(verdict) == [f"{B}: volume claim datadir-cockroachdb-1: Pending"]
+    assert findings(verdict) == [f"{B}: volume claim datadir-cockroachdb-1: Pending"]
     assert verdict.cause == "there is no default StorageClass"
 
 
-@pytest.mark.parametrize(("wanted", "size", "outcome"), [(2, 2, VIOLATED), (1, 0.5, VIOLATED), (1, 2, MET)])
-def test_a_volume_has_its_planned_size(plan, held, wanted, size, outcome):
+@pytest.mark.parametrize(("requested", "size", "outcome"), [(2, 2, VIOLATED), (1, 0.5, VIOLATED), (1, 2, MET)])
+def test_a_volume_has_its_planned_size(plan, objects, requested, size, outcome):
     planned = plan.database.storage
     broken = change(
-        held, "claims", lambda claim: replace(claim, wanted=int(wanted * planned), size=int(size * planned)), at(B)
+        objects,
+        "claims",
+        lambda claim: replace(claim, wanted=int(requested * planned), size=int(size * planned)),
+        at(B),
     )
     assert judge_volumes(plan, broken).outcome is outcome
 
 
-def test_a_pod_without_a_volume_is_told(plan, held):
-    broken = change(held, "claims", lambda claim: None, at(B, "datadir-cockroachdb-1"))
-    assert told(judge_volumes(plan, broken)) == [f"{B}/cockroachdb-1: it has no claim"]
+def test_reports_missing_claim(plan, objects):
+    broken = change(objects, "claims", lambda claim: None, at(B, "datadir-cockroachdb-1"))
+    assert findings(judge_volumes(plan, broken)) == [f"{B}/cockroachdb-1: no PersistentVolumeClaim"]
 
 
-# --- room ---------------------------------------------------------------------------------------------------------
+# --- capacity -----------------------------------------------------------------------------------------------------
 
 
-def requesting(held, cpu, memory=8 * GIB):
-    return change(held, "pods", lambda pod: replace(pod, cpu=cpu, memory=memory))
+def requesting(objects, cpu, memory=8 * GIB):
+    return change(objects, "pods", lambda pod: replace(pod, cpu=cpu, memory=memory))
 
 
-def test_machines_that_are_too_small_are_told(plan, held):
-    small = change(requesting(held, 4000), "rooms", lambda room: replace(room, cpu=2000, memory=7 * GIB), at(B))
-    small = change(small, "rooms", lambda room: replace(room, cpu=8000), lambda room: room.region != B)
+def test_reports_undersized_nodes(plan, objects):
+    small = change(requesting(objects, 4000), "capacities", lambda node: replace(node, cpu=2000, memory=7 * GIB), at(B))
+    small = change(small, "capacities", lambda node: replace(node, cpu=8000), lambda node: node.region != B)
     verdict = judge_room(plan, small)
-    assert told(verdict) == [f"nodes of {B}: room for 0; {B}-node-1 has 1.75 CPU and 6 GiB left"]
-    assert verdict.findings[0].expected == "room for 3 pods of 4 CPU and 8 GiB"
-    assert verdict.cause == "the machines are smaller than what is requested"
+    assert findings(verdict) == [f"nodes of {B}: capacity for 0 pods; {B}-node-1 has 1.75 CPU and 6 GiB left"]
+    assert verdict.findings[0].expected == "capacity for 3 pods of 4 CPU and 8 GiB"
+    assert verdict.cause == "the nodes are too small for the requests"
 
 
-def test_room_that_others_have_taken_is_told(plan, held):
-    taken = change(requesting(held, 2000), "rooms", lambda room: replace(room, cpu_taken=3000), at(B))
-    verdict = judge_room(plan, taken)
+def test_reports_capacity_reserved_by_other_pods(plan, objects):
+    reserved = change(requesting(objects, 2000), "capacities", lambda node: replace(node, cpu_taken=3000), at(B))
+    verdict = judge_room(plan, reserved)
     assert verdict.outcome is VIOLATED
-    assert verdict.cause == "other pods have taken it"
+    assert verdict.cause == "other pods have reserved the capacity"
 
 
-def test_pods_that_do_not_run_yet_are_counted_by_the_plan(plan, held):
-    without = change(held, "pods", lambda pod: None, at(B))
+def test_uses_planned_requests_without_pods(plan, objects):
+    without = change(objects, "pods", lambda pod: None, at(B))
     assert judge_room(plan, without).outcome is MET
-    full = change(without, "rooms", lambda room: replace(room, cpu_taken=room.cpu), at(B))
+    full = change(without, "capacities", lambda node: replace(node, cpu_taken=node.cpu), at(B))
     assert judge_room(plan, full).outcome is VIOLATED
 
 
-def test_a_large_node_holds_several_pods(plan, held):
-    one = change(requesting(held, 4000), "rooms", lambda room: None, lambda room: room.node[-1] != "1")
-    large = change(one, "rooms", lambda room: NodeRoom(room.region, room.node, 13_000, 25 * GIB))
+def test_a_large_node_holds_several_pods(plan, objects):
+    single_node = change(requesting(objects, 4000), "capacities", lambda node: None, lambda node: node.node[-1] != "1")
+    large = change(single_node, "capacities", lambda node: NodeRoom(node.region, node.node, 13_000, 25 * GIB))
     assert judge_room(plan, large).outcome is MET
 
 
-def test_pods_that_request_nothing_are_remarked(plan, held):
+def test_missing_requests_are_a_warning(plan, objects):
     database = replace(plan.database, cpu=None, memory=None)
-    bare = requesting(held, None, None)
+    bare = requesting(objects, None, None)
     verdict = judge_room(replace(plan, database=database), bare)
     assert (verdict.outcome, len(verdict.warnings)) == (MET, 3)
 
@@ -179,7 +184,7 @@ def test_pods_that_request_nothing_are_remarked(plan, held):
 
 
 @pytest.mark.parametrize(
-    ("most", "least", "allowed"),
+    ("max_unavailable", "min_available", "allowed"),
     [
         ("1", "", 1),
         ("5", "", 5),
@@ -192,31 +197,37 @@ def test_pods_that_request_nothing_are_remarked(plan, held):
         ("0", "", 0),
     ],
 )
-def test_what_a_budget_allows_is_computed_like_kubernetes_does(most, least, allowed):
-    assert allowed_disruptions(DisruptionBudget(A, A, "b", most, least, ("x-0", "x-1", "x-2"))) == allowed
+def test_allowed_disruptions(max_unavailable, min_available, allowed):
+    assert (
+        allowed_disruptions(DisruptionBudget(A, A, "b", max_unavailable, min_available, ("x-0", "x-1", "x-2")))
+        == allowed
+    )
 
 
-def test_a_budget_that_lets_two_go_is_told(plan, held):
-    broken = change(held, "budgets", lambda budget: replace(budget, max_unavailable="2"), at(B))
-    assert told(judge_disruption_budget(plan, broken)) == [
-        f"{B}: budget cockroachdb-budget: lets 2 go (maxUnavailable: 2)"
+def test_reports_permissive_budget(plan, objects):
+    broken = change(objects, "budgets", lambda budget: replace(budget, max_unavailable="2"), at(B))
+    assert findings(judge_disruption_budget(plan, broken)) == [
+        f"{B}: budget cockroachdb-budget: allows 2 disruptions (maxUnavailable: 2)"
     ]
 
 
-def test_a_missing_budget_and_one_that_picks_nobody_are_told(plan, held):
-    gone = change(held, "budgets", lambda budget: None, at(B))
-    elsewhere = change(held, "budgets", lambda budget: replace(budget, covers=()), at(B))
+def test_reports_pod_without_budget(plan, objects):
+    gone = change(objects, "budgets", lambda budget: None, at(B))
+    elsewhere = change(objects, "budgets", lambda budget: replace(budget, covers=()), at(B))
     for broken in (gone, elsewhere):
-        assert told(judge_disruption_budget(plan, broken))[0] == f"{B}/cockroachdb-0: no budget covers it"
+        assert (
+            findings(judge_disruption_budget(plan, broken))[0]
+            == f"{B}/cockroachdb-0: no PodDisruptionBudget selects it"
+        )
 
 
-def test_two_budgets_for_one_pod_are_told(plan, held):
-    twice = replace(held, budgets=(*held.budgets, replace(held.budgets[0], name="second")))
-    assert told(judge_disruption_budget(plan, twice))[0] == f"{A}/cockroachdb-0: cockroachdb-budget and second"
+def test_reports_overlapping_budgets(plan, objects):
+    twice = replace(objects, budgets=(*objects.budgets, replace(objects.budgets[0], name="second")))
+    assert findings(judge_disruption_budget(plan, twice))[0] == f"{A}/cockroachdb-0: cockroachdb-budget and second"
 
 
-def test_a_budget_that_lets_nobody_go_is_remarked(plan, held):
-    tight = change(held, "budgets", lambda budget: replace(budget, max_unavailable="0"), at(B))
+def test_zero_disruptions_is_a_warning(plan, objects):
+    tight = change(objects, "budgets", lambda budget: replace(budget, max_unavailable="0"), at(B))
     verdict = judge_disruption_budget(plan, tight)
     assert (verdict.outcome, len(verdict.warnings)) == (MET, 1)
 
@@ -224,39 +235,39 @@ def test_a_budget_that_lets_nobody_go_is_remarked(plan, held):
 # --- namespaces and bindings --------------------------------------------------------------------------------------
 
 
-def test_a_missing_namespace_and_one_in_the_wrong_cluster_are_told(plan, held):
-    broken = replace(held, namespaces=((A, A), (B, B), (B, A)))
-    assert told(judge_namespaces(plan, broken)) == [
-        f"cluster {C}: it is not there",
-        f"cluster {B}: namespace {A}, which is that of {A}",
+def test_reports_missing_and_misplaced_namespaces(plan, objects):
+    broken = replace(objects, namespaces=((A, A), (B, B), (B, A)))
+    assert findings(judge_namespaces(plan, broken)) == [
+        f"cluster {C}: namespace {C} not found",
+        f"cluster {B}: namespace {A}, which is planned for {A}",
     ]
 
 
-def test_a_namespace_of_another_name_is_remarked(plan, held):
+def test_custom_namespace_is_a_warning(plan, objects):
     named = replace(plan, database=replace(plan.database, namespaces=((A, "crdb"), (B, B), (C, C))))
-    there = replace(held, namespaces=((A, "crdb"), (B, B), (C, C)))
-    verdict = judge_namespaces(named, there)
+    facts = replace(objects, namespaces=((A, "crdb"), (B, B), (C, C)))
+    verdict = judge_namespaces(named, facts)
     assert (verdict.outcome, len(verdict.warnings)) == (MET, 1)
 
 
-def test_a_subject_in_another_namespace_is_told(plan, held):
+def test_reports_subject_in_other_namespace(plan, objects):
     other = (Subject("ServiceAccount", "default", "cockroachdb"),)
-    broken = change(held, "bindings", lambda binding: replace(binding, subjects=other), at(B))
-    assert told(judge_bindings(plan, broken)) == [
+    broken = change(objects, "bindings", lambda binding: replace(binding, subjects=other), at(B))
+    assert findings(judge_bindings(plan, broken)) == [
         f"{B}: RoleBinding cockroachdb: default",
         f"{B}: ClusterRoleBinding cockroachdb: default",
     ]
 
 
-def test_bindings_of_others_are_nobody_elses_business(plan, held):
+def test_ignores_unrelated_bindings(plan, objects):
     others = Binding(
         B, B, "reader", "reader", (Subject("ServiceAccount", "meshproof", "verifier"), Subject("User", "", "x"))
     )
-    assert judge_bindings(plan, replace(held, bindings=(*held.bindings, others))).outcome is MET
-    assert judge_bindings(plan, replace(held, bindings=(others,))).outcome is INCONCLUSIVE
+    assert judge_bindings(plan, replace(objects, bindings=(*objects.bindings, others))).outcome is MET
+    assert judge_bindings(plan, replace(objects, bindings=(others,))).outcome is INCONCLUSIVE
 
 
-def test_pods_of_another_account_are_remarked(plan, held):
-    broken = replace(held, service_accounts=((A, "default"), (B, "cockroachdb"), (C, "cockroachdb")))
+def test_other_service_account_is_a_warning(plan, objects):
+    broken = replace(objects, service_accounts=((A, "default"), (B, "cockroachdb"), (C, "cockroachdb")))
     verdict = judge_bindings(plan, broken)
     assert (verdict.outcome, len(verdict.warnings)) == (MET, 1)

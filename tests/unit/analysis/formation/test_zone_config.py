@@ -1,4 +1,4 @@
-"""Zone configurations as `SHOW ALL ZONE CONFIGURATIONS` words them, and whether they keep data in too few regions."""
+"""Test the detection of zone configurations that confine replicas to too few regions."""
 
 import pytest
 
@@ -27,6 +27,6 @@ EVERYWHERE = "constraints = '{+region=a: 1, +region=b: 1, +region=c: 1}'"
         ({"DATABASE bank": "num_replicas = 1"}, ""),
     ],
 )
-def test_the_nearest_setting_tells_whether_fewer_regions_are_asked_for(settings, target):
-    zones = [ZoneConfiguration(whose, said) for whose, said in ({"RANGE default": DEFAULT} | settings).items()]
+def test_most_specific_setting_applies(settings, target):
+    zones = [ZoneConfiguration(name, statement) for name, statement in ({"RANGE default": DEFAULT} | settings).items()]
     assert narrowed_by("shop.orders", 3, zones) == target

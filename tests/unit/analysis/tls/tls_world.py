@@ -1,4 +1,4 @@
-"""The facts of a database whose certificates and entrances are as planned, to be broken by tests."""
+"""Build conforming TLS facts for tests to modify."""
 
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -37,8 +37,8 @@ def digest(text):
     return sha256(text.encode()).hexdigest()
 
 
-def certificate(subject, *, owner, names=(), issuer="ca", **fields):
-    """A certificate whose key is told by its owner's name."""
+def certificate(subject, *, owner, names=(), issuer="ca", is_ca=False, server=True):
+    """Build a certificate whose key is derived from `owner`."""
     return Certificate(
         subject=subject,
         issuer=issuer,
@@ -50,51 +50,53 @@ def certificate(subject, *, owner, names=(), issuer="ca", **fields):
         not_after=AT + timedelta(days=365),
         names=tuple(names),
         addresses=(IPv4Address("127.0.0.1"),) if names else (),
-        **{"authority": False, "server": True, "client": True, **fields},
+        authority=is_ca,
+        server=server,
+        client=True,
     )
 
 
-AUTHORITY = certificate("ca", owner="ca", authority=True)
+AUTHORITY = certificate("ca", owner="ca", is_ca=True)
 ROOT = certificate("root", owner="root", server=False)
 NODES = {name: certificate("node", owner=f"node of {name}", names=planned_names(PLAN, name)) for name in REGIONS}
 
 
 def perfect_tls():
-    """All as planned, seen from every region."""
+    """Return conforming facts, observed from every region."""
     return Tls(AT, (AUTHORITY,), _secrets(), _files(), _presented(), _logins())
 
 
 def change(tls, part, where, **fields):
-    """The facts with other fields in those items of a part that `where` picks."""
+    """Replace fields in the items of `part` that match `where`."""
     items = getattr(tls, part)
     assert any(where(item) for item in items), f"nothing to change in {part}"
     return replace(tls, **{part: tuple(replace(item, **fields) if where(item) else item for item in items)})
 
 
 def without(tls, part, where):
-    """The facts without those items."""
+    """Remove the items of `part` that match `where`."""
     items = getattr(tls, part)
     assert any(where(item) for item in items), f"nothing to take from {part}"
     return replace(tls, **{part: tuple(item for item in items if not where(item))})
 
 
 def serve(tls, region, served):
-    """The facts with another certificate in a region's Secret, and on the wire from there."""
+    """Replace a region's node certificate in its Secret and in all handshakes."""
     tls = change(tls, "secrets", lambda e: (e.region, e.entry) == (region, "node.crt"), certificates=(served,))
-    return change(tls, "presented", lambda shown: shown.region == region, chain=(served,))
+    return change(tls, "presented", lambda handshake: handshake.region == region, chain=(served,))
 
 
 def _secrets():
     return tuple(
         entry
         for region in REGIONS
-        for secret, name, held, key in (
+        for secret, name, leaf, key in (
             (NODE_SECRET, "node", NODES[region], digest(f"node of {region}")),
             (CLIENT_SECRET, "client.root", ROOT, digest("root")),
         )
         for entry in (
             SecretEntry(region, region, secret, "ca.crt", (AUTHORITY,)),
-            SecretEntry(region, region, secret, f"{name}.crt", (held,)),
+            SecretEntry(region, region, secret, f"{name}.crt", (leaf,)),
             SecretEntry(region, region, secret, f"{name}.key", (), key),
         )
     )
@@ -114,11 +116,20 @@ def _files():
 
 def _presented():
     return tuple(
-        Presented(source, region, POD, door, PLAN.database.pod_name(of, POD), (NODES[region],), of == region, "TLSv1.3")
+        Presented(
+            source,
+            region,
+            POD,
+            port,
+            PLAN.database.pod_name(name_region, POD),
+            (NODES[region],),
+            name_region == region,
+            "TLSv1.3",
+        )
         for source in REGIONS
         for region in REGIONS
         if source != region
-        for door, of in (
+        for port, name_region in (
             (DatabaseDoor.SQL, region),
             (DatabaseDoor.CONSOLE, region),
             (DatabaseDoor.SQL, source),
@@ -132,12 +143,12 @@ def _logins():
         for source in REGIONS
         for region in REGIONS
         for login in (
-            Login(source, region, POD, DatabaseDoor.SQL, Attempt.RIGHTFUL, "root", True, "logged in"),
+            Login(source, region, POD, DatabaseDoor.SQL, Attempt.AUTHORIZED, "root", True, "logged in"),
             *(
                 Login(source, region, POD, DatabaseDoor.SQL, attempt, user, False, "28000")
                 for attempt, users in MUST_FAIL.items()
                 for user in users
             ),
-            Login(source, region, POD, DatabaseDoor.CONSOLE, Attempt.PLAINTEXT, "", False, "hung up"),
+            Login(source, region, POD, DatabaseDoor.CONSOLE, Attempt.PLAINTEXT, "", False, "connection closed"),
         )
     )

@@ -1,4 +1,4 @@
-"""A PostgreSQL of our own on loopback, with TLS and logins by certificate."""
+"""Run a PostgreSQL server on loopback with TLS and certificate authentication."""
 
 import os
 import shutil
@@ -34,18 +34,18 @@ fsync = off
 
 
 def programs() -> Path:
-    """PostgreSQL's programs, or a skip."""
+    """Return PostgreSQL's bin directory, or skip the test."""
     try:
         return postgresql_programs()
     except LabUnavailableError as error:
         pytest.skip(str(error))
 
 
-def sign(folder, name, authority=None, *alternatives):
-    """A certificate and a key in files of that name; signed by itself where no authority is given."""
+def sign(folder, name, ca=None, *sans):
+    """Write NAME.crt and NAME.key, self-signed unless a CA is given."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-    issuer, signer = authority or (subject, key)
+    issuer, signer = ca or (subject, key)
     now = datetime.now(UTC)
     builder = (
         x509.CertificateBuilder()
@@ -55,10 +55,10 @@ def sign(folder, name, authority=None, *alternatives):
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - timedelta(hours=1))
         .not_valid_after(now + timedelta(days=1))
-        .add_extension(x509.BasicConstraints(ca=authority is None, path_length=None), critical=True)
+        .add_extension(x509.BasicConstraints(ca=ca is None, path_length=None), critical=True)
     )
-    if alternatives:
-        builder = builder.add_extension(x509.SubjectAlternativeName(alternatives), critical=False)
+    if sans:
+        builder = builder.add_extension(x509.SubjectAlternativeName(sans), critical=False)
     (folder / f"{name}.crt").write_bytes(builder.sign(signer, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
     pem = serialization.PrivateFormat.PKCS8
     private = key.private_bytes(serialization.Encoding.PEM, pem, serialization.NoEncryption())
@@ -69,17 +69,17 @@ def sign(folder, name, authority=None, *alternatives):
 
 @pytest.fixture(scope="session")
 def certificates(tmp_path_factory):
-    """Authority, node and the clients root and stranger, as files of a folder."""
+    """A directory with the certificates and keys of the CA, the node and root."""
     folder = tmp_path_factory.mktemp("certificates")
-    authority = sign(folder, "ca")
-    sign(folder, "node", authority, x509.DNSName(HOST), x509.IPAddress(ip_address("127.0.0.1")))
-    sign(folder, "root", authority)
+    ca = sign(folder, "ca")
+    sign(folder, "node", ca, x509.DNSName(HOST), x509.IPAddress(ip_address("127.0.0.1")))
+    sign(folder, "root", ca)
     return folder
 
 
 @pytest.fixture(scope="session")
 def access(certificates):
-    """How root logs in."""
+    """The credentials of root."""
     return DatabaseAccess(
         "root", str(certificates / "ca.crt"), str(certificates / "root.crt"), str(certificates / "root.key")
     )
@@ -87,7 +87,7 @@ def access(certificates):
 
 @pytest.fixture(scope="session")
 def server(tmp_path_factory, certificates, access):
-    """A running server; `door` is where it listens, `process` what to stop."""
+    """A running server, with its `endpoint` and `process`."""
     bin_folder, folder = programs(), tmp_path_factory.mktemp("postgresql")
     data = folder / "data"
     shutil.copytree(certificates, folder, dirs_exist_ok=True)
@@ -96,9 +96,9 @@ def server(tmp_path_factory, certificates, access):
     as_user = ["unshare", "-U", "--map-user=1000", "--map-group=1000"] if os.getuid() == 0 else []
 
     def run(*command):
-        done = subprocess.run([*as_user, *map(str, command)], capture_output=True, text=True, timeout=90)
-        if done.returncode:
-            pytest.skip(f"{Path(command[0]).name} does not run here: {done.stderr.strip()[-200:]}")
+        result = subprocess.run([*as_user, *map(str, command)], capture_output=True, text=True, timeout=90)
+        if result.returncode:
+            pytest.skip(f"{Path(command[0]).name} does not run here: {result.stderr.strip()[-200:]}")
 
     run(bin_folder / "initdb", "-D", data, "-U", "root", "--auth=reject", "--no-sync", "--locale=C", "-E", "UTF8")
     port = free_port()
@@ -108,7 +108,7 @@ def server(tmp_path_factory, certificates, access):
     process = subprocess.Popen([*as_user, bin_folder / "postgres", "-D", data], stderr=subprocess.DEVNULL)
     try:
         wait_for(("127.0.0.1", port), access)
-        yield SimpleNamespace(door=("127.0.0.1", port), process=process)
+        yield SimpleNamespace(endpoint=("127.0.0.1", port), process=process)
     finally:
         process.terminate()
         process.wait(20)
@@ -120,6 +120,6 @@ def free_port():
 
 
 @retry(stop=stop_after_delay(60), wait=wait_fixed(0.1), reraise=True)
-def wait_for(door, access):
+def wait_for(endpoint, access):
     parameters = {**login(access), "dbname": "postgres"}
-    open_connection(parameters, HOST, door, time.monotonic() + 5).close()
+    open_connection(parameters, HOST, endpoint, time.monotonic() + 5).close()

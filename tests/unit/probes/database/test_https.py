@@ -1,4 +1,4 @@
-"""Questions over HTTPS through a door: answers, and every way of getting none."""
+"""Test HTTPS requests through a forwarded port, and their failure modes."""
 
 import http.server
 import socket
@@ -11,11 +11,11 @@ import pytest
 from probes.database.https import ask
 
 NAME = "cockroachdb-0.cockroachdb.us-east-1.svc.cluster.local"
-WITHIN = timedelta(seconds=10)
+TIMEOUT = timedelta(seconds=10)
 
 
 class Loopback:
-    """A dialer whose only door leads to a port of this machine."""
+    """A dialer that forwards everything to one local port."""
 
     def __init__(self, port, problem=""):
         self.port = port
@@ -52,37 +52,37 @@ def console(certificates):
     thread.join(10)
 
 
-def question(dialer, authority, path="/liveness", name=NAME, within=WITHIN):
-    return ask(dialer, "us-east-1", name, 8080, path, str(authority), within=within)
+def get(dialer, ca_file, path="/liveness", name=NAME, within=TIMEOUT):
+    return ask(dialer, "us-east-1", name, 8080, path, str(ca_file), within=within)
 
 
-def test_an_answer_has_its_status_and_body(console, certificates):
-    reply = question(Loopback(console), certificates / "ca.crt")
+def test_returns_status_and_body(console, certificates):
+    reply = get(Loopback(console), certificates / "ca.crt")
     assert (reply.status, reply.body, reply.detail) == (200, f"{NAME}:8080".encode(), "")
-    assert question(Loopback(console), certificates / "ca.crt", "/readiness").status == 503
+    assert get(Loopback(console), certificates / "ca.crt", "/readiness").status == 503
 
 
-def test_a_server_of_another_name_is_not_believed(console, certificates):
-    reply = question(Loopback(console), certificates / "ca.crt", name="cockroachdb-0.elsewhere")
+def test_rejects_hostname_mismatch(console, certificates):
+    reply = get(Loopback(console), certificates / "ca.crt", name="cockroachdb-0.elsewhere")
     assert reply.status is None
     assert "Hostname mismatch" in reply.detail
 
 
-def test_a_server_of_another_authority_is_not_believed(console, certificates):
-    reply = question(Loopback(console), certificates / "root.crt")
+def test_rejects_untrusted_ca(console, certificates):
+    reply = get(Loopback(console), certificates / "root.crt")
     assert reply.status is None
     assert "unable to get" in reply.detail
 
 
-def test_what_happened_at_the_far_end_is_told(certificates):
+def test_reports_remote_tunnel_error(certificates):
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
-    assert question(Loopback(port, "Connection refused in the region"), certificates / "ca.crt").detail == (
+    assert get(Loopback(port, "Connection refused in the region"), certificates / "ca.crt").detail == (
         "Connection refused in the region"
     )
 
 
-def test_silence_ends_in_time(certificates):
+def test_times_out(certificates):
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        reply = question(Loopback(listener.getsockname()[1]), certificates / "ca.crt", within=timedelta(seconds=0.3))
-    assert (reply.status, reply.detail) == (None, "no answer within 0.3 s")
+        reply = get(Loopback(listener.getsockname()[1]), certificates / "ca.crt", within=timedelta(seconds=0.3))
+    assert (reply.status, reply.detail) == (None, "no response within 0.3 s")

@@ -1,4 +1,4 @@
-"""What Patroni's answers mean, and what is missing until the database is whole."""
+"""Test the parsing of Patroni's responses and the PostgreSQL adapter's health checks."""
 
 import json
 from datetime import UTC, datetime, timedelta
@@ -17,8 +17,8 @@ REGIONS = ("us-east-1", "us-east-2", "us-west-1")
 SYNCHRONOUS = {"ttl": 6, "synchronous_mode": True, "synchronous_mode_strict": True}
 
 
-def reply(told, status=200):
-    return Reply(status, json.dumps(told).encode(), "", NOW)
+def reply(body, status=200):
+    return Reply(status, json.dumps(body).encode(), "", NOW)
 
 
 def host(region):
@@ -39,14 +39,14 @@ def listed(region, role="replica", **changes):
     return member | changes
 
 
-def own(role="replica", seen=NOW, **changes):
-    told = {"state": "running", "role": role, "timeline": 3, "dcs_last_seen": int(seen.timestamp())}
-    return told | ({} if role == "master" else {"replication_state": "streaming"}) | changes
+def member_status(role="replica", seen=NOW, **changes):
+    body = {"state": "running", "role": role, "timeline": 3, "dcs_last_seen": int(seen.timestamp())}
+    return body | ({} if role == "master" else {"replication_state": "streaming"}) | changes
 
 
 @pytest.fixture
-def world():
-    """Answers by host and path; an adapter is asked about them through `database(world)`."""
+def responses():
+    """Response bodies by (host, path)."""
     return {
         **{
             (host(region), "/cluster"): {
@@ -55,68 +55,68 @@ def world():
             for region in REGIONS
         },
         **{(host(region), "/config"): SYNCHRONOUS for region in REGIONS},
-        (host(REGIONS[0]), "/patroni"): own("master"),
-        (host(REGIONS[1]), "/patroni"): own(sync_standby=True),
-        (host(REGIONS[2]), "/patroni"): own(),
+        (host(REGIONS[0]), "/patroni"): member_status("master"),
+        (host(REGIONS[1]), "/patroni"): member_status(sync_standby=True),
+        (host(REGIONS[2]), "/patroni"): member_status(),
     }
 
 
-def database(world):
+def database(responses):
     plan = aws_calico("unit").plan
     handles = tuple(ClusterHandle(region, "unused", region) for region in REGIONS)
     fleet = Fleet(plan, "test", handles, frozenset(Capability), database=DatabaseAccess("root", "ca.crt"))
     adapter = connect(fleet, dialer=None)
 
-    def ask(member, path):
-        told = world.get((member.name, path))
-        return reply(told) if told is not None else Reply(None, b"", "Connection refused", NOW)
+    def request(member, path):
+        body = responses.get((member.name, path))
+        return reply(body) if body is not None else Reply(None, b"", "Connection refused", NOW)
 
-    adapter.ask = ask
+    adapter.ask = request
     return adapter
 
 
-def test_a_database_of_which_all_members_follow_one_primary_is_whole(world):
-    assert database(world).whole() == ""
-    assert database(world).primary_region() == REGIONS[0]
+def test_healthy_cluster(responses):
+    assert database(responses).whole() == ""
+    assert database(responses).primary_region() == REGIONS[0]
 
 
-def test_the_patience_with_it_follows_from_the_lease(world):
-    assert database(world).limits.failover == timedelta(seconds=27)
+def test_failover_time_follows_leader_ttl(responses):
+    assert database(responses).limits.failover == timedelta(seconds=27)
 
 
 @pytest.mark.parametrize(
-    ("place", "told", "missing"),
+    ("field", "body", "reason"),
     [
         ("cluster", [listed(REGIONS[0], "leader"), listed(REGIONS[1], "sync_standby")], "does not list it"),
         ("cluster", [listed(REGIONS[0], "leader"), *map(listed, REGIONS[1:])], "no synchronous standby"),
         ("cluster", [*map(listed, REGIONS)], "no primary"),
-        ("state", "starting", "us-west-1/cockroachdb-0 takes no part: starting"),
+        ("state", "starting", "us-west-1/cockroachdb-0 is not serving: starting"),
         ("timeline", 2, "several timelines"),
-        ("own", own(seen=NOW - timedelta(seconds=7)), "us-west-1/cockroachdb-0 does not follow"),
-        ("own", own(replication_state="in archive recovery"), "us-west-1/cockroachdb-0 does not follow"),
-        ("own", None, "us-west-1/cockroachdb-0 does not answer: Connection refused"),
+        ("status", member_status(seen=NOW - timedelta(seconds=7)), "us-west-1/cockroachdb-0 is not ready"),
+        ("status", member_status(replication_state="in archive recovery"), "us-west-1/cockroachdb-0 is not ready"),
+        ("status", None, "us-west-1/cockroachdb-0 does not respond: Connection refused"),
     ],
 )
-def test_what_is_missing_is_told(world, place, told, missing):
+def test_reports_unhealthy_reason(responses, field, body, reason):
     for region in REGIONS:
-        members = world[host(region), "/cluster"]["members"]
-        if place == "cluster":
-            members = told
-        elif place != "own":
-            members = [*members[:2], listed(REGIONS[2], **{place: told})]
-        world[host(region), "/cluster"] = {"members": members}
-    if place == "own":
-        world[host(REGIONS[2]), "/patroni"] = told
-    assert missing in database(world).whole()
+        members = responses[host(region), "/cluster"]["members"]
+        if field == "cluster":
+            members = body
+        elif field != "status":
+            members = [*members[:2], listed(REGIONS[2], **{field: body})]
+        responses[host(region), "/cluster"] = {"members": members}
+    if field == "status":
+        responses[host(REGIONS[2]), "/patroni"] = body
+    assert reason in database(responses).whole()
 
 
-def test_the_members_are_asked_of_whoever_answers(world):
-    del world[host(REGIONS[0]), "/cluster"], world[host(REGIONS[0]), "/config"]
-    assert len(database(world).listed()) == 3
-    assert database(world).settings().strict
+def test_falls_back_to_next_member(responses):
+    del responses[host(REGIONS[0]), "/cluster"], responses[host(REGIONS[0]), "/config"]
+    assert len(database(responses).listed()) == 3
+    assert database(responses).settings().strict
 
 
-def test_nobody_who_answers_is_an_error_in_words():
+def test_reports_all_unreachable_members():
     with pytest.raises(DatabaseError, match="us-east-1/cockroachdb-0: Connection refused; us-east-2/cockroachdb-0"):
         database({}).listed()
     assert "Connection refused" in database({}).whole()
@@ -124,30 +124,30 @@ def test_nobody_who_answers_is_an_error_in_words():
 
 
 @pytest.mark.parametrize(
-    ("told", "ready", "role"),
+    ("body", "ready", "role"),
     [
-        (own("master"), True, "primary"),
-        (own(sync_standby=True), True, "synchronous"),
-        (own(), True, "replica"),
-        (own("master", seen=NOW - timedelta(seconds=7)), False, "primary"),
-        (own(state="starting"), False, "replica"),
+        (member_status("master"), True, "primary"),
+        (member_status(sync_standby=True), True, "synchronous"),
+        (member_status(), True, "replica"),
+        (member_status("master", seen=NOW - timedelta(seconds=7)), False, "primary"),
+        (member_status(state="starting"), False, "replica"),
         (None, None, ""),
     ],
 )
-def test_what_a_pod_says_of_itself(world, told, ready, role):
-    world[host(REGIONS[0]), "/patroni"] = told
-    [sight] = database(world).sight(REGIONS[0])
-    assert (sight.region, sight.pod, sight.ready, sight.role) == (REGIONS[0], "cockroachdb-0", ready, role)
+def test_samples_readiness(responses, body, ready, role):
+    responses[host(REGIONS[0]), "/patroni"] = body
+    [sample] = database(responses).sight(REGIONS[0])
+    assert (sample.region, sample.pod, sample.ready, sample.role) == (REGIONS[0], "cockroachdb-0", ready, role)
 
 
-def test_a_member_in_its_own_words():
-    told = own(
+def test_parses_member_status():
+    body = member_status(
         "master",
         server_version=170010,
         postmaster_start_time="2026-11-22 11:59:00.5+00:00",
         replication=[{"application_name": "cockroachdb-0.us-east-2", "state": "streaming"}],
     )
-    member = patroni.read_member(reply(told))
+    member = patroni.read_member(reply(body))
     assert (member.version, member.role) == ("17.10", NodeRole.PRIMARY)
     assert member.senders == {"cockroachdb-0.us-east-2": "streaming"}
     assert member.started == NOW - timedelta(seconds=59.5)
@@ -163,12 +163,12 @@ def test_a_member_in_its_own_words():
         ({}, False),
     ],
 )
-def test_writes_wait_for_a_standby_only_where_both_settings_say_so(settings, strict):
+def test_strict_mode_needs_both_settings(settings, strict):
     assert patroni.read_settings(reply(settings)).strict is strict
 
 
 class Clock:
-    """A runner's clock, and a session with a server whose clock is ahead of it; answers are late on their way back."""
+    """Fakes both the runner's clock and a session whose server clock leads it. Delays apply to the response path."""
 
     def __init__(self, ahead, delays):
         self.now, self.ahead, self.delays = 1000.0, ahead, iter(delays)
@@ -177,9 +177,9 @@ class Clock:
         return self.now
 
     def query(self, text, *, within):
-        told = self.now + self.ahead
+        server_time = self.now + self.ahead
         self.now += next(self.delays)
-        return [(told,)]
+        return [(server_time,)]
 
 
 @pytest.mark.parametrize(
@@ -192,8 +192,8 @@ class Clock:
         (0.0, [0.8] * 10, None),
     ],
 )
-def test_a_clock_is_told_by_the_quickest_answer(monkeypatch, ahead, delays, offset):
+def test_clock_offset_uses_fastest_sample(monkeypatch, ahead, delays, offset):
     clock = Clock(ahead, delays)
     monkeypatch.setattr(observation, "time", clock)
-    told = observation.clock_offset(clock, timedelta(seconds=0.25))
-    assert told == (None if offset is None else pytest.approx(offset, abs=0.002))
+    measured = observation.clock_offset(clock, timedelta(seconds=0.25))
+    assert measured == (None if offset is None else pytest.approx(offset, abs=0.002))

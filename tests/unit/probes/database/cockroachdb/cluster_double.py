@@ -1,7 +1,4 @@
-"""A CockroachDB cluster that is only answers: rows and pages as releases 22.2 to 26.1 shape them.
-
-Its state is what tests change; `answer` is what a node says in SQL, `page` what it says over HTTPS.
-"""
+"""A fake CockroachDB cluster that returns SQL rows and HTTP responses in the formats of releases 22.2 to 26.1."""
 
 from __future__ import annotations
 
@@ -34,8 +31,6 @@ NOW = datetime(2026, 11, 22, 12, 0, 0)
 
 @dataclass
 class Node:
-    """A node of the double."""
-
     number: int
     region: str
     tag: str
@@ -50,19 +45,19 @@ class Node:
     unreachable: set[int] = field(default_factory=set)
 
     def __post_init__(self) -> None:
-        place = (self.number - 1) % 3
+        ordinal = (self.number - 1) % 3
         self.locality = self.locality or f"cloud=aws,region={self.region}"
-        self.advertised = self.advertised or f"cockroachdb-{place}.cockroachdb.{self.region}.svc.cluster.local:26257"
+        self.advertised = self.advertised or f"cockroachdb-{ordinal}.cockroachdb.{self.region}.svc.cluster.local:26257"
 
     @property
     def store(self) -> int:
-        """Stores were numbered in another order than nodes: whoever takes one for the other is found out."""
+        """Differs from the node ID, to catch code that confuses the two."""
         return 10 - self.number
 
 
 @dataclass
 class Range:
-    """A range of the double: its replicas are nodes."""
+    """A range. Replicas are given as node IDs."""
 
     number: int
     start: str
@@ -75,12 +70,12 @@ class Range:
 
 
 class ClusterDouble:
-    """Three regions of three nodes, whole, until a test changes it."""
+    """Three regions of three nodes, healthy until a test changes an attribute."""
 
     def __init__(self, tag: str, rows: Path) -> None:
         self.tag = tag
         self.rows = rows
-        self.refuses: dict[str, tuple[str, str]] = {}
+        self.errors: dict[str, tuple[str, str]] = {}
         self.after: dict[str, Callable[[], None]] = {}
         self.release = tuple(map(int, re.match(r"v(\d+)\.(\d+)", tag).groups()))
         self.nodes = [Node(number, REGIONS[(number - 1) // 3], tag) for number in range(1, 10)]
@@ -101,34 +96,34 @@ class ClusterDouble:
         self.max_offset = "--max-offset=500ms"
         self.internals_forbidden = False
         self.licensed = True
-        self.leaseholders_answer = True
+        self.leaseholders_available = True
         self.quorum = True
         self.initialised = True
-        self.shut: set[str] = set()
+        self.rejecting_regions: set[str] = set()
         self.read_only: set[str] = set()
         self.stale: set[str] = set()
         self.follower_reads = False
-        self.console_shut = False
+        self.console_down = False
         self.cluster_id = dict.fromkeys(REGIONS, "3f0b5d5e-7a53-4d0e-9a53-b9a4d7f8c1aa")
         self.executed: list[str] = []
 
     # --- SQL --------------------------------------------------------------------------------------------------------
 
     def admit(self, region: str) -> None:
-        """Let a client log in at that region's entrance. Who users are is data, and needs its quorum."""
-        if region in self.shut or not self.initialised:
+        """Accept or reject a login. Reading the user table needs quorum."""
+        if region in self.rejecting_regions or not self.initialised:
             raise RefusalError("57P01", "server is shutting down")
         if not self.quorum:
             raise RefusalError("XXUUU", "internal error while retrieving user account: operation timed out after 10s")
 
-    def answer(self, region: str, client: Client, statement: str, arguments: Sequence[str | None]) -> Table:
-        """What a node of that region says to a statement. Raises RefusalError."""
+    def execute(self, region: str, client: Client, statement: str, arguments: Sequence[str | None]) -> Table:
+        """Execute a statement on a region's gateway node. Raises SqlError."""
         text = " ".join(statement.split()).rstrip(";")
         self.executed.append(text)
         for word, change in self.after.items():
             if text.startswith(word):
                 change()
-        for word, (code, message) in self.refuses.items():
+        for word, (code, message) in self.errors.items():
             if text.upper().startswith(word):
                 raise RefusalError(code, message)
         for pattern, method in _STATEMENTS:
@@ -142,7 +137,7 @@ class ClusterDouble:
         return self._on_rows(client, text, arguments)
 
     def _on_rows(self, client: Client, text: str, arguments: Sequence[str | None]) -> Table:
-        """The workloads' statements, on a SQLite: what it takes of SQL is enough for them."""
+        """Run a workload statement on SQLite."""
         if client.rows is None:
             client.rows = sqlite3.connect(self.rows, timeout=20, isolation_level=None, check_same_thread=False)
         text = re.sub(r" DEFAULT gen_random_uuid\(\)", "", text).replace("$", "?")
@@ -174,8 +169,8 @@ class ClusterDouble:
         return Table((), tag="SET")
 
     def _version(self, region, client, text):
-        said = f"CockroachDB CCL {self.tag} (x86_64-pc-linux-gnu, built 2025/01/01 00:00:00, go1.23.0)"
-        return Table([("version", TEXT)], [(said,)])
+        version = f"CockroachDB CCL {self.tag} (x86_64-pc-linux-gnu, built 2025/01/01 00:00:00, go1.23.0)"
+        return Table([("version", TEXT)], [(version,)])
 
     def _locality(self, region, client, text):
         node = next(node for node in self.nodes if node.region == region)
@@ -203,13 +198,13 @@ class ClusterDouble:
         return Table(columns, rows)
 
     def _zones(self, region, client, text):
-        places = ", ".join(f"+region={each}: 1" for each in REGIONS)
-        said = f"ALTER DATABASE shop CONFIGURE ZONE USING num_replicas = 5, constraints = '{{{places}}}'"
+        constraints = ", ".join(f"+region={each}: 1" for each in REGIONS)
+        statement = f"ALTER DATABASE shop CONFIGURE ZONE USING num_replicas = 5, constraints = '{{{constraints}}}'"
         return Table(
             [("target", TEXT), ("raw_config_sql", TEXT)],
             [
                 ("RANGE default", "ALTER RANGE default CONFIGURE ZONE USING num_replicas = 3"),
-                ("DATABASE shop", said),
+                ("DATABASE shop", statement),
             ],
         )
 
@@ -273,10 +268,10 @@ class ClusterDouble:
     def _leases(self, region, client, text):
         if ("WITH" in text) is (self.release < (23, 2)):
             raise RefusalError("42703", 'column "lease_holder" does not exist')
-        if not self.leaseholders_answer:
+        if not self.leaseholders_available:
             raise RefusalError("XXUUU", "replica unavailable: (n1,s1):1 unable to serve request to r71: lost quorum")
-        places = {node.number: node.locality for node in self.nodes}
-        rows = [(each.number, places[each.leaseholder]) for each in self.ranges if each.database == "meshproof"]
+        localities = {node.number: node.locality for node in self.nodes}
+        rows = [(each.number, localities[each.leaseholder]) for each in self.ranges if each.database == "meshproof"]
         return Table([("range_id", INT8), ("lease_holder_locality", TEXT)], rows)
 
     def _create_database(self, region, client, text):
@@ -316,7 +311,7 @@ class ClusterDouble:
         return Table((), tag="DROP DATABASE")
 
     def _internal(self, client: Client) -> None:
-        """Refuse what is internal where the release guards it."""
+        """Reject access to crdb_internal if the release restricts it."""
         allowed = client.settings.get("allow_unsafe_internals") or ("off" if self.release >= (26, 1) else "on")
         if self.internals_forbidden or allowed not in ("on", "true"):
             raise RefusalError("42501", "Access to crdb_internal and system is restricted.")
@@ -332,21 +327,21 @@ class ClusterDouble:
 
     def _replicas(self, each: Range) -> tuple:
         stores = sorted(self._store(number) for number in (*each.voters, *each.others))
-        places = {node.store: node.locality for node in self.nodes}
+        localities = {node.store: node.locality for node in self.nodes}
         return (
             stores,
-            [places[store] for store in stores],
+            [localities[store] for store in stores],
             [self._store(number) for number in each.voters],
             [self._store(number) for number in each.learners],
         )
 
     # --- HTTPS ------------------------------------------------------------------------------------------------------
 
-    def page(self, region: str, place: int, path: str) -> tuple[int, str]:
-        """Status and body that the console of a region's node answers with."""
-        if self.console_shut:
+    def page(self, region: str, ordinal: int, path: str) -> tuple[int, str]:
+        """Return the HTTP status and body from a node's console port."""
+        if self.console_down:
             return 503, "no healthy upstream"
-        node = [each for each in self.nodes if each.region == region][place]
+        node = [each for each in self.nodes if each.region == region][ordinal]
         if path == "/health":
             return 200, "{}"
         if path == "/health?ready=1":

@@ -1,4 +1,4 @@
-"""A CockroachDB of answers, behind real TLS: servers on this machine's loopback, one for each entrance and pod."""
+"""Serve the fake CockroachDB cluster over TLS on loopback: an SQL server per region and an HTTP server per pod."""
 
 import ssl
 import threading
@@ -16,18 +16,18 @@ from provision.pki import Authority, node_names
 from tests.unit.probes.database.cockroachdb.cluster_double import REGIONS, RELEASES, ClusterDouble
 from tests.unit.probes.database.cockroachdb.wire_double import WireDouble, free_port
 
-BOTH = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
+NODE_USAGES = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
 
 
-class Doors:
-    """The `Dialer` of a test: each door is a server of its own."""
+class LocalDialer:
+    """A `Dialer` that maps each (host, port) to a local server."""
 
-    def __init__(self, doors):
-        self.doors = doors
+    def __init__(self, ports):
+        self.ports = ports
 
     def door(self, region, host, port):
         del region  # every region reaches all
-        return ("127.0.0.1", self.doors.get((host, port)) or free_port())
+        return ("127.0.0.1", self.ports.get((host, port)) or free_port())
 
     def last_problem(self, region, host, port):
         return ""
@@ -36,8 +36,8 @@ class Doors:
         pass
 
 
-class Page(BaseHTTPRequestHandler):
-    """A console: what the double has at that path."""
+class ConsoleHandler(BaseHTTPRequestHandler):
+    """Serves the fake cluster's console responses."""
 
     def __init__(self, page, *args):
         self._page = page
@@ -61,57 +61,58 @@ def plan():
 
 @pytest.fixture(scope="session")
 def certificates(tmp_path_factory, plan):
-    """Contexts of the nodes by region, and how root logs in."""
+    """The server TLS contexts by region, and root's credentials."""
     folder = tmp_path_factory.mktemp("pki")
-    authority = Authority("double", folder)
+    ca = Authority("double", folder)
     contexts = {}
     for region in REGIONS:
-        home = folder / region
-        home.mkdir()
-        pair = authority.issue("node", usages=BOTH, names=node_names(plan.database, region), folder=home)
+        region_dir = folder / region
+        region_dir.mkdir()
+        pair = ca.issue("node", usages=NODE_USAGES, names=node_names(plan.database, region), folder=region_dir)
         contexts[region] = context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(pair.certificate, pair.key)
-        context.load_verify_locations(authority.certificate_file)
+        context.load_verify_locations(ca.certificate_file)
         context.verify_mode = ssl.CERT_OPTIONAL
-    root = authority.issue("root", usages=BOTH[1:], folder=folder)
-    access = DatabaseAccess("root", str(authority.certificate_file), str(root.certificate), str(root.key))
+    root = ca.issue("root", usages=NODE_USAGES[1:], folder=folder)
+    access = DatabaseAccess("root", str(ca.certificate_file), str(root.certificate), str(root.key))
     return contexts, access
 
 
 @pytest.fixture(params=RELEASES)
 def cluster(request, tmp_path):
-    """A whole cluster of each release."""
+    """A healthy cluster of each release."""
     return ClusterDouble(request.param, tmp_path / "rows.sqlite")
 
 
 @pytest.fixture
 def servers(cluster, certificates):
-    """Doors to the cluster's servers, by (host, port)."""
+    """Local ports by (host, port)."""
     contexts, _ = certificates
-    doors, ends = {}, []
+    ports, cleanups = {}, []
     for region in REGIONS:
-        sql = WireDouble(contexts[region], partial(cluster.answer, region), admit=partial(cluster.admit, region))
-        ends.append(sql.close)
-        doors[f"cockroachdb-public.{region}.svc.cluster.local", 26257] = sql.port
-        for place in range(3):
-            console = ThreadingHTTPServer(("127.0.0.1", 0), partial(Page, partial(cluster.page, region, place)))
+        sql = WireDouble(contexts[region], partial(cluster.execute, region), admit=partial(cluster.admit, region))
+        cleanups.append(sql.close)
+        ports[f"cockroachdb-public.{region}.svc.cluster.local", 26257] = sql.port
+        for ordinal in range(3):
+            console = ThreadingHTTPServer(
+                ("127.0.0.1", 0), partial(ConsoleHandler, partial(cluster.page, region, ordinal))
+            )
             console.socket = contexts[region].wrap_socket(console.socket, server_side=True)
             threading.Thread(target=console.serve_forever, kwargs={"poll_interval": 0.02}, daemon=True).start()
-            ends += [console.shutdown, console.server_close]
-            pod = f"cockroachdb-{place}.cockroachdb.{region}.svc.cluster.local"
-            doors[pod, 8080], doors[pod, 26257] = console.server_port, sql.port
-    yield doors
-    for end in ends:
-        end()
+            cleanups += [console.shutdown, console.server_close]
+            pod = f"cockroachdb-{ordinal}.cockroachdb.{region}.svc.cluster.local"
+            ports[pod, 8080], ports[pod, 26257] = console.server_port, sql.port
+    yield ports
+    for cleanup in cleanups:
+        cleanup()
 
 
 @pytest.fixture
 def database(plan, servers, certificates):
-    """The adapter, at work with the double."""
+    """An adapter connected to the fake cluster."""
     return adapter(plan, servers, certificates)
 
 
-def adapter(plan, doors, certificates):
-    """An adapter that reaches these doors."""
+def adapter(plan, ports, certificates):
     _, access = certificates
-    return CockroachDB(Fleet(plan, "attach", (), frozenset({Capability.DATABASE}), database=access), Doors(doors))
+    return CockroachDB(Fleet(plan, "attach", (), frozenset({Capability.DATABASE}), database=access), LocalDialer(ports))

@@ -1,4 +1,4 @@
-"""CockroachDB's answers as facts, release by release, and what the judges say of them."""
+"""Test the CockroachDB adapter and the judges together against a fake cluster of each release."""
 
 import socket
 from dataclasses import replace
@@ -17,9 +17,9 @@ from tests.unit.analysis.formation.database_world import workloads
 from tests.unit.probes.database.cockroachdb.cluster_double import RELEASES
 from tests.unit.probes.database.cockroachdb.conftest import adapter
 
-SOON = timedelta(seconds=10)
+TIMEOUT = timedelta(seconds=10)
 newest_release = pytest.mark.parametrize("cluster", RELEASES[-1:], indirect=True)
-"""For what no release words in its own way."""
+"""For behaviour that does not depend on the release."""
 
 JUDGES = {
     "DB-FORM-001": membership.judge_live_nodes,
@@ -43,7 +43,7 @@ def outcomes(plan, facts):
     return {name: judge(plan, facts).outcome for name, judge in JUDGES.items()}
 
 
-def test_a_whole_cluster_is_whole_in_every_release(cluster, database, plan):
+def test_healthy_cluster_meets_all_requirements(cluster, database, plan):
     facts = database.observe()
 
     assert facts.gaps == ()
@@ -53,15 +53,15 @@ def test_a_whole_cluster_is_whole_in_every_release(cluster, database, plan):
     verdicts = {name: judge(plan, facts) for name, judge in JUDGES.items()}
     assert {name: verdict for name, verdict in verdicts.items() if verdict.outcome is not Outcome.MET} == {}
     assert database.whole() == ""
-    assert set(cluster.databases) == {"defaultdb", "shop", "system"}, "what was made to try things out is gone"
+    assert set(cluster.databases) == {"defaultdb", "shop", "system"}, "the temporary database is dropped"
 
 
-def test_writes_are_decided_where_the_leases_are(cluster, database):
+def test_primary_region_follows_leases(cluster, database):
     database.prepare(())
     cluster.ranges[-2].leaseholder = 4
     assert database.primary_region() == "us-east-2"
-    cluster.leaseholders_answer = False
-    assert database.primary_region() == "us-east-1", "where they are meant to be"
+    cluster.leaseholders_available = False
+    assert database.primary_region() == "us-east-1", "falls back to the configured primary region"
 
 
 def wrong_locality(cluster):
@@ -80,11 +80,11 @@ def advertised_by_address(cluster):
     cluster.nodes[4].advertised = "192.168.64.7:26257"
 
 
-def deaf_to_another(cluster):
+def unreachable_peer(cluster):
     cluster.nodes[0].unreachable.add(7)
 
 
-def lacking_replicas(cluster):
+def under_replicated(cluster):
     cluster.nodes[1].underreplicated = 3
 
 
@@ -112,8 +112,8 @@ def zone_goal(cluster):
     cluster.databases["shop"] = (*cluster.databases["shop"][:2], "zone")
 
 
-def shut_entrance(cluster):
-    cluster.shut.add("us-east-1")
+def rejected_logins(cluster):
+    cluster.rejecting_regions.add("us-east-1")
 
 
 def refused_writes(cluster):
@@ -124,133 +124,133 @@ def stale_reads(cluster):
     cluster.stale.add("us-west-1")
 
 
-HARM = {
+FAULTS = {
     "DB-FORM-001": dead_node,
     "DB-FORM-002": another_cluster,
     "DB-FORM-003": wrong_locality,
     "DB-FORM-008": advertised_by_address,
-    "DB-FORM-010": deaf_to_another,
+    "DB-FORM-010": unreachable_peer,
     "DB-FORM-011": stale_reads,
-    "DB-FORM-012": shut_entrance,
-    "DB-FORM-013": lacking_replicas,
+    "DB-FORM-012": rejected_logins,
+    "DB-FORM-013": under_replicated,
     "DB-FORM-014": system_range_in_one_region,
-    "DB-FORM-018": shut_entrance,
+    "DB-FORM-018": rejected_logins,
     "DB-FORM-019": not_ready,
     "DB-FORM-022": clock_ahead,
 }
 
 
-def test_what_is_wrong_is_seen_in_every_release(cluster, database, plan):
-    for harm in HARM.values():
-        harm(cluster)
-    told = outcomes(plan, database.observe())
-    violated = {name for name, outcome in told.items() if outcome is Outcome.VIOLATED}
-    assert violated == set(HARM)
+def test_detects_faults_in_every_release(cluster, database, plan):
+    for fault in FAULTS.values():
+        fault(cluster)
+    results = outcomes(plan, database.observe())
+    violated = {name for name, outcome in results.items() if outcome is Outcome.VIOLATED}
+    assert violated == set(FAULTS)
 
 
 @newest_release
 @pytest.mark.parametrize(
-    ("harm", "violated"),
+    ("fault", "violated"),
     [
         (stale_reads, {"DB-FORM-011"}),
         (refused_writes, {"DB-FORM-012"}),
-        (shut_entrance, {"DB-FORM-012", "DB-FORM-018"}),
+        (rejected_logins, {"DB-FORM-012", "DB-FORM-018"}),
     ],
 )
-def test_what_is_wrong_for_clients_of_one_region_is_seen(cluster, database, plan, harm, violated):
-    harm(cluster)
-    told = outcomes(plan, database.observe())
-    assert {name for name, outcome in told.items() if outcome is Outcome.VIOLATED} == violated
+def test_detects_regional_client_faults(cluster, database, plan, fault, violated):
+    fault(cluster)
+    results = outcomes(plan, database.observe())
+    assert {name for name, outcome in results.items() if outcome is Outcome.VIOLATED} == violated
 
 
-def test_pods_that_wait_for_their_init_are_told_from_those_that_are_not_well(cluster, database, plan):
+def test_detects_uninitialised_pods(cluster, database, plan):
     cluster.initialised = False
-    facts, held = database.observe(), workloads(plan)
-    waiting = replace(held, pods=tuple(replace(pod, ready=False) for pod in held.pods))
+    facts, objects = database.observe(), workloads(plan)
+    waiting = replace(objects, pods=tuple(replace(pod, ready=False) for pod in objects.pods))
     assert membership.judge_before_init(facts, waiting).outcome is Outcome.MET
-    assert membership.judge_before_init(facts, held).outcome is Outcome.VIOLATED
+    assert membership.judge_before_init(facts, objects).outcome is Outcome.VIOLATED
 
 
-class TestReplicasOnTheirWay:
+class TestRebalancing:
     """A range that gets its fifth replica has four voters for a moment, two of them in one region."""
 
     pytestmark = newest_release
 
     @pytest.fixture(autouse=True)
-    def impatient(self, monkeypatch):
+    def short_timeouts(self, monkeypatch):
         monkeypatch.setattr(rebalancing, "LOOK_EVERY", timedelta(0))
         monkeypatch.setattr(rebalancing, "ARRIVES_WITHIN", timedelta(seconds=0.5))
 
-    def test_they_are_looked_at_once_they_have_arrived(self, cluster, database, plan):
+    def test_waits_for_stable_placement(self, cluster, database, plan):
         orders, node = cluster.ranges[-1], cluster.nodes[0]
         orders.voters, orders.learners, node.underreplicated = (1, 2, 4, 7), (5,), 1
 
-        def time_goes_on():
+        def advance():
             if orders.learners:
                 orders.learners = ()
             else:
                 orders.voters, node.underreplicated = (1, 2, 4, 5, 7), 0
 
-        cluster.after["SHOW CLUSTER RANGES"] = time_goes_on
+        cluster.after["SHOW CLUSTER RANGES"] = advance
         assert set(outcomes(plan, database.observe()).values()) == {Outcome.MET}
 
-    def test_clients_begin_when_their_data_lies_as_it_is_to_survive(self, cluster, database):
+    def test_prepare_waits_for_up_replication(self, cluster, database):
         ledger = cluster.ranges[-2]
         ledger.voters = (1, 4, 7)
-        places = iter([(1, 4, 7), (1, 2, 4, 7), (1, 2, 4, 5, 7)])
-        cluster.after["SHOW CLUSTER RANGES"] = lambda: setattr(ledger, "voters", next(places))
+        voter_sets = iter([(1, 4, 7), (1, 2, 4, 7), (1, 2, 4, 5, 7)])
+        cluster.after["SHOW CLUSTER RANGES"] = lambda: setattr(ledger, "voters", next(voter_sets))
         assert database.prepare(()) == ""
         assert len(ledger.voters) == 5
 
-    def test_data_that_does_not_come_to_lie_so_is_remarked(self, cluster, database, monkeypatch):
+    def test_prepare_warns_of_under_replication(self, cluster, database, monkeypatch):
         monkeypatch.setattr(cockroachdb, "PLACED_WITHIN", timedelta(seconds=0.1))
         cluster.ranges[-2].voters = (1, 4, 7)
-        assert "had not got all its replicas" in database.prepare(())
+        assert "still under-replicated" in database.prepare(())
 
-    def test_those_that_do_not_arrive_leave_the_question_open(self, cluster, database, plan):
+    def test_stuck_learner_is_inconclusive(self, cluster, database, plan):
         cluster.ranges[-1].learners = (8,)
         assert outcomes(plan, database.observe())["DB-FORM-014"] is Outcome.INCONCLUSIVE
 
-    def test_an_even_number_of_voters_that_stays_is_judged(self, cluster, database, plan):
+    def test_persistent_even_voter_count_is_judged(self, cluster, database, plan):
         cluster.ranges[-1].voters = (1, 2, 4, 7)
         assert outcomes(plan, database.observe())["DB-FORM-014"] is Outcome.VIOLATED
 
 
 @newest_release
-def test_clients_read_what_is_there_now_also_where_old_data_is_the_default(cluster, database, plan):
+def test_disables_follower_reads(cluster, database, plan):
     cluster.follower_reads = True
     assert outcomes(plan, database.observe())["DB-FORM-011"] is Outcome.MET
 
 
 @newest_release
-def test_what_consoles_do_not_tell_is_told_in_sql(cluster, database, plan):
-    cluster.console_shut = True
-    told = outcomes(plan, database.observe())
-    assert {name for name, outcome in told.items() if outcome is not Outcome.MET} == {"DB-FORM-019"}
+def test_metrics_fall_back_to_sql(cluster, database, plan):
+    cluster.console_down = True
+    results = outcomes(plan, database.observe())
+    assert {name for name, outcome in results.items() if outcome is not Outcome.MET} == {"DB-FORM-019"}
     assert database.whole() == ""
     cluster.nodes[0].underreplicated = 2
-    assert database.whole() == "2 ranges lack replicas"
+    assert database.whole() == "2 ranges are under-replicated or unavailable"
 
 
 @newest_release
-def test_without_a_quorum_nobody_gets_in_and_metrics_still_tell(cluster, database, plan):
+def test_reads_metrics_without_quorum(cluster, database, plan):
     cluster.quorum = False
     cluster.nodes[0].unavailable = 40
-    told = outcomes(plan, database.observe())
-    assert {name for name, outcome in told.items() if outcome is Outcome.VIOLATED} == {
+    results = outcomes(plan, database.observe())
+    assert {name for name, outcome in results.items() if outcome is Outcome.VIOLATED} == {
         "DB-FORM-012",
         "DB-FORM-013",
         "DB-FORM-018",
     }
-    assert told["DB-FORM-001"] is Outcome.INCONCLUSIVE
+    assert results["DB-FORM-001"] is Outcome.INCONCLUSIVE
 
 
-def test_user_data_with_its_quorum_in_two_regions_is_seen(cluster, database, plan):
+def test_detects_voters_in_two_regions(cluster, database, plan):
     voters_of_two_regions(cluster)
     assert outcomes(plan, database.observe())["DB-FORM-014"] is Outcome.VIOLATED
 
 
-def test_a_cluster_without_the_licence_does_not_take_the_region_goal_and_serves_all_the_same(cluster, database, plan):
+def test_unlicensed_cluster_works_without_region_goal(cluster, database, plan):
     without_licence(cluster)
     facts = database.observe()
     assert facts.accepts_region is False
@@ -260,90 +260,90 @@ def test_a_cluster_without_the_licence_does_not_take_the_region_goal_and_serves_
 
 
 @newest_release
-@pytest.mark.parametrize("problem", [("42501", "permission denied to create database"), ("57014", "query canceled")])
-def test_whether_the_region_goal_is_taken_is_not_known_where_it_could_not_be_tried(cluster, database, plan, problem):
-    cluster.refuses["CREATE DATABASE"] = problem
+@pytest.mark.parametrize("error", [("42501", "permission denied to create database"), ("57014", "query canceled")])
+def test_unrelated_error_leaves_region_goal_unknown(cluster, database, plan, error):
+    cluster.errors["CREATE DATABASE"] = error
     facts = database.observe()
     assert facts.accepts_region is None
-    told = {name: outcome for name, outcome in outcomes(plan, facts).items() if outcome is not Outcome.MET}
-    assert told == dict.fromkeys(("DB-FORM-011", "DB-FORM-012", "NET-MTU-010"), Outcome.INCONCLUSIVE)
-    with pytest.raises(DatabaseError, match=problem[1]):
+    results = {name: outcome for name, outcome in outcomes(plan, facts).items() if outcome is not Outcome.MET}
+    assert results == dict.fromkeys(("DB-FORM-011", "DB-FORM-012", "NET-MTU-010"), Outcome.INCONCLUSIVE)
+    with pytest.raises(DatabaseError, match=error[1]):
         database.prepare(())
 
 
 @newest_release
-def test_goals_are_those_of_databases_that_are_not_ours(cluster, database, plan):
+def test_goals_exclude_workload_database(cluster, database, plan):
     del cluster.databases["shop"]
     database.prepare(())
     assert {goal.database for goal in database.observe().goals} == {"defaultdb", "system"}
 
 
-def test_a_database_that_survives_zones_alone_is_told(cluster, database, plan):
+def test_reads_zone_goal(cluster, database, plan):
     zone_goal(cluster)
     goals = {goal.database: goal.goal for goal in database.observe().goals}
     assert goals["shop"] == "zone"
 
 
-def test_internals_that_stay_shut_are_gaps_and_never_a_verdict(cluster, database, plan):
+def test_restricted_internals_are_gaps(cluster, database, plan):
     cluster.internals_forbidden = True
     facts = database.observe()
-    told = outcomes(plan, facts)
+    results = outcomes(plan, facts)
     assert {gap.parts for gap in facts.gaps} >= {("nodes",), ("links",)}
-    assert told["DB-FORM-001"] is Outcome.INCONCLUSIVE
-    assert told["DB-FORM-010"] is Outcome.INCONCLUSIVE
-    assert Outcome.VIOLATED not in told.values()
+    assert results["DB-FORM-001"] is Outcome.INCONCLUSIVE
+    assert results["DB-FORM-010"] is Outcome.INCONCLUSIVE
+    assert Outcome.VIOLATED not in results.values()
 
 
 @newest_release
-def test_ranges_that_are_not_told_in_time_are_a_gap_and_nothing_else_is(cluster, database, plan):
-    cluster.refuses["SHOW CLUSTER RANGES"] = ("57014", "query execution canceled due to statement timeout")
+def test_range_query_timeout_affects_only_placement(cluster, database, plan):
+    cluster.errors["SHOW CLUSTER RANGES"] = ("57014", "query execution canceled due to statement timeout")
     facts = database.observe()
     assert [gap.parts for gap in facts.gaps] == [("placement",)]
     assert any(text.startswith("SET statement_timeout") for text in cluster.executed)
 
 
-def test_stores_are_not_taken_for_nodes(cluster, database):
+def test_maps_store_ids_to_node_ids(cluster, database):
     units = {unit.owner: unit for unit in database.observe().placement}
     assert units.keys() >= {"meta", "system.descriptor"}
     assert {replica.node for replica in units["meshproof.ledger"].replicas} == {"1", "2", "4", "5", "7"}
 
 
-def test_nobody_there_is_a_gap(plan, certificates):
+def test_unreachable_cluster_is_a_gap(plan, certificates):
     database = adapter(plan, {}, certificates)
     facts = database.observe()
     assert outcomes(plan, facts)["DB-FORM-001"] is Outcome.INCONCLUSIVE
     assert "refused" in database.whole()
     with pytest.raises(SessionError):
-        database.connect("us-east-1", within=SOON)
+        database.connect("us-east-1", within=TIMEOUT)
 
 
 @newest_release
-def test_clients_go_on_to_pods_of_other_regions(cluster, database, servers, certificates, plan, monkeypatch):
+def test_client_fails_over_to_remote_pods(cluster, database, servers, certificates, plan, monkeypatch):
     database.prepare(())
-    cluster.shut.add("us-east-1")
-    session = database.connect("us-east-1", within=SOON)
+    cluster.rejecting_regions.add("us-east-1")
+    session = database.connect("us-east-1", within=TIMEOUT)
     assert session.node == "4"
     session.close()
 
     monkeypatch.setattr(cockroachdb, "HOST_PATIENCE", timedelta(seconds=0.5))
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        doors = servers | {("cockroachdb-public.us-west-1.svc.cluster.local", 26257): silent.getsockname()[1]}
-        session = adapter(plan, doors, certificates).connect("us-west-1", within=SOON)
-        assert session.node == "4", "one that says nothing does not take all the time"
+        ports = servers | {("cockroachdb-public.us-west-1.svc.cluster.local", 26257): silent.getsockname()[1]}
+        session = adapter(plan, ports, certificates).connect("us-west-1", within=TIMEOUT)
+        assert session.node == "4", "an unresponsive host must not use up the timeout"
         session.close()
 
 
-def test_a_client_works_on_what_was_prepared(database):
+def test_runs_workload_operations(database):
     database.prepare(("ledger", "bank"))
-    session = database.connect("us-west-1", within=SOON)
-    assert session.run(Act.APPEND, "ledger", (7,), within=SOON).result is Result.OK
-    assert session.run(Act.READ_LEDGER, "ledger", (), within=SOON).answer == (7,)
-    assert session.run(Act.TRANSFER, "bank", (0, 1, 30), within=SOON).result is Result.OK
-    assert session.run(Act.READ_BANK, "bank", (), within=SOON).answer[:2] == (70, 130)
-    assert session.run(Act.TRANSFER, "bank", (0, 1, 71), within=SOON).result is Result.FAILED
-    assert session.run(Act.WRITE, "register-1", (1,), within=SOON).result is Result.OK
-    assert session.run(Act.COMPARE_AND_SET, "register-1", (2, 3), within=SOON).result is Result.FAILED
-    assert session.run(Act.INCREMENT, "counter-1", (), within=SOON).answer == (1,)
+    session = database.connect("us-west-1", within=TIMEOUT)
+    assert session.run(Act.APPEND, "ledger", (7,), within=TIMEOUT).result is Result.OK
+    assert session.run(Act.READ_LEDGER, "ledger", (), within=TIMEOUT).answer == (7,)
+    assert session.run(Act.TRANSFER, "bank", (0, 1, 30), within=TIMEOUT).result is Result.OK
+    assert session.run(Act.READ_BANK, "bank", (), within=TIMEOUT).answer[:2] == (70, 130)
+    assert session.run(Act.TRANSFER, "bank", (0, 1, 71), within=TIMEOUT).result is Result.FAILED
+    assert session.run(Act.WRITE, "register-1", (1,), within=TIMEOUT).result is Result.OK
+    assert session.run(Act.COMPARE_AND_SET, "register-1", (2, 3), within=TIMEOUT).result is Result.FAILED
+    assert session.run(Act.INCREMENT, "counter-1", (), within=TIMEOUT).answer == (1,)
     session.close()
 
 
@@ -356,10 +356,10 @@ def test_a_client_works_on_what_was_prepared(database):
         ("58C01", "internal connection failure", Result.UNKNOWN),
     ],
 )
-def test_an_error_of_a_write_is_taken_for_no_more_than_it_says(cluster, database, code, message, result):
+def test_classifies_write_errors(cluster, database, code, message, result):
     database.prepare(("ledger",))
-    session = database.connect("us-east-1", within=SOON)
-    cluster.refuses["INSERT"] = (code, message)
-    answer = session.run(Act.APPEND, "ledger", (7,), within=SOON)
-    assert (answer.result, answer.code) == (result, code)
+    session = database.connect("us-east-1", within=TIMEOUT)
+    cluster.errors["INSERT"] = (code, message)
+    response = session.run(Act.APPEND, "ledger", (7,), within=TIMEOUT)
+    assert (response.result, response.code) == (result, code)
     session.close()

@@ -1,4 +1,4 @@
-"""A second init: what the program says, and what is known by it."""
+"""Test where the second `cockroach init` runs and how its output is classified."""
 
 from dataclasses import replace
 from types import SimpleNamespace
@@ -14,28 +14,28 @@ from probes.observers.formation.database import initialised_again
 from tests.unit.analysis.formation.database_world import cockroachdb
 
 
-class Pods:
-    """Answers any command in the same way."""
+class FakeCluster:
+    """A fake cluster that returns the same result for every exec."""
 
     retries = 0
 
-    def __init__(self, answer, *there):
-        self._answer = answer
-        self._there = list(there)
+    def __init__(self, result, *objects):
+        self._result = result
+        self._objects = list(objects)
         self.commands = []
 
     def items(self, path):
-        return self._there
+        return self._objects
 
     def exec(self, namespace, pod, command, *, container, within):
         self.commands.append((namespace, pod, container, command))
-        if isinstance(self._answer, Exception):
-            raise self._answer
-        return self._answer
+        if isinstance(self._result, Exception):
+            raise self._result
+        return self._result
 
 
 @pytest.mark.parametrize(
-    ("answer", "refused"),
+    ("result", "refused"),
     [
         (Completed(1, b"", b'ERROR: cluster has already been initialized\nFailed running "init"\n'), True),
         (Completed(0, b"Cluster successfully initialized\n", b""), False),
@@ -43,13 +43,13 @@ class Pods:
         (PodGone("cockroachdb-0 is gone"), None),
     ],
 )
-def test_only_the_words_of_a_refusal_are_one(plan, answer, refused):
-    pods = Pods(answer)
-    trial = try_init(pods, planned_members(plan)[0], plan.database, Shell("client", "shell", "/certs"))
-    assert trial.refused is refused
-    assert trial.detail
-    [(*place, command)] = pods.commands
-    assert place == ["us-east-1", "client", "shell"]
+def test_classifies_init_output(plan, result, refused):
+    fake = FakeCluster(result)
+    attempt = try_init(fake, planned_members(plan)[0], plan.database, Shell("client", "shell", "/certs"))
+    assert attempt.refused is refused
+    assert attempt.detail
+    [(*location, command)] = fake.commands
+    assert location == ["us-east-1", "client", "shell"]
     assert "--host=cockroachdb-0.cockroachdb.us-east-1.svc.cluster.local:26257" in command
     assert "--certs-dir=/certs" in command
 
@@ -57,19 +57,19 @@ def test_only_the_words_of_a_refusal_are_one(plan, answer, refused):
 REFUSAL = Completed(1, b"", b"ERROR: cluster has already been initialized\n")
 
 
-def test_only_a_live_node_is_asked_to_be_initialised_again(plan):
-    """A pod that still waits for its first init would take this one, and be a database of its own."""
-    pods = Pods(REFUSAL)
-    mesh = SimpleNamespace(fleet=SimpleNamespace(plan=plan), cluster=lambda region: pods)
-    whole = cockroachdb(plan)
-    joined = replace(whole, nodes=(replace(whole.nodes[0], live=False), *whole.nodes[1:]), init=())
-    [trial] = initialised_again(mesh, joined).init
-    assert (trial.pod, trial.refused) == ("cockroachdb-1", True)
+def test_targets_only_live_nodes(plan):
+    """An uninitialised pod would accept the command and form a second cluster."""
+    fake = FakeCluster(REFUSAL)
+    mesh = SimpleNamespace(fleet=SimpleNamespace(plan=plan), cluster=lambda region: fake)
+    healthy = cockroachdb(plan)
+    joined = replace(healthy, nodes=(replace(healthy.nodes[0], live=False), *healthy.nodes[1:]), init=())
+    [attempt] = initialised_again(mesh, joined).init
+    assert (attempt.pod, attempt.refused) == ("cockroachdb-1", True)
 
-    pods.commands.clear()
+    fake.commands.clear()
     unseen = initialised_again(mesh, Database(COCKROACHDB))
     assert (unseen.init, unseen.gaps[0].parts) == ((), ("init",))
-    assert pods.commands == []
+    assert fake.commands == []
 
 
 def pod_object(name, containers, secret):
@@ -89,25 +89,25 @@ CLIENT = pod_object("cockroachdb-client-secure", ("client",), "cockroachdb.clien
 
 
 @pytest.mark.parametrize(
-    ("there", "place"),
+    ("objects", "location"),
     [
         ([MEMBER, CLIENT], ["cockroachdb-client-secure", "client"]),
         ([MEMBER, CLIENT | {"status": {"phase": "Succeeded"}}], ["cockroachdb-0", "cockroachdb"]),
     ],
 )
-def test_it_is_tried_where_the_certificate_of_root_is(plan, there, place):
-    pods = Pods(REFUSAL, *there)
-    mesh = SimpleNamespace(fleet=SimpleNamespace(plan=plan), cluster=lambda region: pods)
-    [trial] = initialised_again(mesh, replace(cockroachdb(plan), init=())).init
-    assert trial.refused is True
-    [(_, *found, _)] = pods.commands
-    assert found == place
+def test_prefers_running_client_pod(plan, objects, location):
+    fake = FakeCluster(REFUSAL, *objects)
+    mesh = SimpleNamespace(fleet=SimpleNamespace(plan=plan), cluster=lambda region: fake)
+    [attempt] = initialised_again(mesh, replace(cockroachdb(plan), init=())).init
+    assert attempt.refused is True
+    [(_, *actual, _)] = fake.commands
+    assert actual == location
 
 
-def test_a_certificate_that_is_rightly_missing_is_told_as_such(plan):
-    said = b"ERROR: cannot load certificates.\nproblem with client cert for user root: not found\n"
-    trial = try_init(
-        Pods(Completed(1, b"", said)), planned_members(plan)[0], plan.database, Shell("db", "db", "/certs")
+def test_explains_missing_root_certificate(plan):
+    stderr = b"ERROR: cannot load certificates.\nproblem with client cert for user root: not found\n"
+    attempt = try_init(
+        FakeCluster(Completed(1, b"", stderr)), planned_members(plan)[0], plan.database, Shell("db", "db", "/certs")
     )
-    assert trial.refused is None
-    assert "cockroachdb.client.root" in trial.detail
+    assert attempt.refused is None
+    assert "cockroachdb.client.root" in attempt.detail

@@ -1,7 +1,7 @@
-"""A server that speaks PostgreSQL's wire protocol (version 3) over TLS as CockroachDB does, and nothing behind it.
+"""A minimal server for the PostgreSQL wire protocol (version 3) over TLS that delegates statements to a callback.
 
-What it answers is a function's business: the protocol here, the database in `cluster_double`. Enough of the protocol is
-there for libpq: start-up, certificates and passwords, simple and extended queries, errors, transaction status.
+It implements what libpq needs: startup, certificate and password authentication, simple and extended queries, errors
+and transaction status.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Table:
 
 @dataclass(frozen=True)
 class RefusalError(Exception):
-    """An error that the server answers with."""
+    """An ErrorResponse with its SQLSTATE."""
 
     code: str
     message: str
@@ -42,7 +42,7 @@ class RefusalError(Exception):
 
 @dataclass
 class Client:
-    """A session: who logged in, and what it has set."""
+    """The state of a session."""
 
     user: str
     database: str
@@ -51,26 +51,26 @@ class Client:
     rows: Any = None
 
 
-Answering = Callable[[Client, str, Sequence[str | None]], Table]
+Executor = Callable[[Client, str, Sequence[str | None]], Table]
 
 
 class WireDouble(socketserver.ThreadingTCPServer):
-    """Listens on the loopback until it is closed.
+    """Listens on loopback until closed.
 
     Args:
-        context: the server's certificate, and the authority of its clients.
-        answer: runs a statement; raises RefusalError.
-        admit: lets a client in that has shown who it is; raises RefusalError.
-        logins: users with their passwords; one that has a certificate needs none.
-        secure: whether clients without TLS are turned away.
+        context: the server certificate and client CA.
+        execute: runs a statement; raises SqlError.
+        admit: called after authentication; raises SqlError to reject the session.
+        logins: passwords by user, for clients without a certificate.
+        secure: whether to reject plaintext connections.
     """
 
     daemon_threads = True
     allow_reuse_address = True
 
-    def __init__(self, context, answer: Answering, *, admit=lambda: None, logins=None, secure=True) -> None:
-        super().__init__(("127.0.0.1", 0), _Conversation)
-        self.context, self.answer, self.logins, self.secure = context, answer, logins or {}, secure
+    def __init__(self, context, execute: Executor, *, admit=lambda: None, logins=None, secure=True) -> None:
+        super().__init__(("127.0.0.1", 0), _SessionHandler)
+        self.context, self.execute, self.logins, self.secure = context, execute, logins or {}, secure
         self.admit = admit
         threading.Thread(target=self.serve_forever, kwargs={"poll_interval": 0.02}, daemon=True).start()
 
@@ -83,35 +83,35 @@ class WireDouble(socketserver.ThreadingTCPServer):
         self.server_close()
 
 
-class _Conversation(socketserver.BaseRequestHandler):
+class _SessionHandler(socketserver.BaseRequestHandler):
     server: WireDouble
 
     def handle(self) -> None:
         with suppress(ConnectionError, ssl.SSLError, EOFError):
-            self._converse()
+            self._run_session()
 
-    def _converse(self) -> None:
+    def _run_session(self) -> None:
         self._client = Client("", "")
-        body = self._exactly(struct.unpack("!I", self._exactly(4))[0] - 4)
+        body = self._read_exactly(struct.unpack("!I", self._read_exactly(4))[0] - 4)
         code = struct.unpack("!I", body[:4])[0]
         if code == CANCEL_REQUEST:
             return
         if code == SSL_REQUEST:
             self.request.sendall(b"S")
             self.request = self.server.context.wrap_socket(self.request, server_side=True)
-            body = self._exactly(struct.unpack("!I", self._exactly(4))[0] - 4)
+            body = self._read_exactly(struct.unpack("!I", self._read_exactly(4))[0] - 4)
         elif self.server.secure:
             self._error(RefusalError("08P01", "node is running secure mode, SSL connection required"))
             return
         words = body[4:].split(b"\0")
-        given = {key.decode(): value.decode() for key, value in zip(words[::2], words[1::2], strict=False) if key}
-        self._client = Client(given["user"], given.get("database", given["user"]))
+        parameters = {key.decode(): value.decode() for key, value in zip(words[::2], words[1::2], strict=False) if key}
+        self._client = Client(parameters["user"], parameters.get("database", parameters["user"]))
         if not self._logged_in():
             return
         try:
             self.server.admit()
-        except RefusalError as refusal:
-            self._error(refusal)
+        except RefusalError as error:
+            self._error(error)
             return
         self._send(b"R", struct.pack("!I", 0))
         for name, value in {"server_version": "13.0.0", "client_encoding": "UTF8", "TimeZone": "UTC"}.items():
@@ -158,8 +158,8 @@ class _Conversation(socketserver.BaseRequestHandler):
             elif kind in (b"D", b"E"):
                 try:
                     table = table or self._run(statement, arguments)
-                except RefusalError as refusal:
-                    self._error(refusal)
+                except RefusalError as error:
+                    self._error(error)
                     failed = True
                     continue
                 self._describe(table) if kind == b"D" else self._rows(table)
@@ -167,8 +167,8 @@ class _Conversation(socketserver.BaseRequestHandler):
     def _simple(self, statement: str) -> None:
         try:
             table = self._run(statement, ())
-        except RefusalError as refusal:
-            self._error(refusal)
+        except RefusalError as error:
+            self._error(error)
         else:
             if table.columns:
                 self._describe(table)
@@ -180,7 +180,7 @@ class _Conversation(socketserver.BaseRequestHandler):
         if client.status == b"E" and word not in ("ROLLBACK", "COMMIT"):
             raise RefusalError("25P02", "current transaction is aborted")
         try:
-            table = self.server.answer(client, statement, arguments)
+            table = self.server.execute(client, statement, arguments)
         except RefusalError:
             client.status = b"E" if client.status != b"I" else b"I"
             raise
@@ -209,8 +209,8 @@ class _Conversation(socketserver.BaseRequestHandler):
         count = f" {len(table.rows)}" if table.columns else ""
         self._send(b"C", f"{table.tag}{count}".encode() + b"\0")
 
-    def _error(self, refusal: RefusalError) -> None:
-        fields = f"SERROR\0VERROR\0C{refusal.code}\0M{refusal.message}\0\0"
+    def _error(self, error: RefusalError) -> None:
+        fields = f"SERROR\0VERROR\0C{error.code}\0M{error.message}\0\0"
         self._send(b"E", fields.encode())
 
     def _ready(self) -> None:
@@ -220,40 +220,40 @@ class _Conversation(socketserver.BaseRequestHandler):
         self.request.sendall(kind + struct.pack("!I", len(body) + 4) + body)
 
     def _message(self) -> tuple[bytes, bytes]:
-        kind = self._exactly(1)
-        return kind, self._exactly(struct.unpack("!I", self._exactly(4))[0] - 4)
+        kind = self._read_exactly(1)
+        return kind, self._read_exactly(struct.unpack("!I", self._read_exactly(4))[0] - 4)
 
-    def _exactly(self, size: int) -> bytes:
+    def _read_exactly(self, size: int) -> bytes:
         data = b""
         while len(data) < size:
-            more = self.request.recv(size - len(data))
-            if not more:
+            chunk = self.request.recv(size - len(data))
+            if not chunk:
                 raise EOFError
-            data += more
+            data += chunk
         return data
 
 
 def _arguments(body: bytes) -> list[str | None]:
-    """Parameters of a Bind message, all of them in text format as psycopg sends them here."""
+    """Decode the parameters of a Bind message to text."""
     _portal, _statement, rest = body.split(b"\0", 2)
     formats = struct.unpack("!H", rest[:2])[0]
     codes = struct.unpack(f"!{formats}H", rest[2 : 2 + 2 * formats])
     rest = rest[2 + 2 * formats :]
     count, rest = struct.unpack("!H", rest[:2])[0], rest[2:]
     values: list[str | None] = []
-    for place in range(count):
+    for index in range(count):
         size, rest = struct.unpack("!i", rest[:4])[0], rest[4:]
         if size < 0:
             values.append(None)
             continue
         raw, rest = rest[:size], rest[size:]
-        code = codes[place] if len(codes) > 1 else (codes[0] if codes else 0)
+        code = codes[index] if len(codes) > 1 else (codes[0] if codes else 0)
         values.append(_binary(raw) if code else raw.decode())
     return values
 
 
 def _binary(raw: bytes) -> str:
-    """A value in binary format: a UUID by its length, else an integer."""
+    """Decode a binary parameter: 16 bytes as a UUID, anything else as an integer."""
     return str(UUID(bytes=raw)) if len(raw) == 16 else str(int.from_bytes(raw, "big", signed=True))
 
 
@@ -269,7 +269,7 @@ def _text(value: Any) -> bytes | None:
 
 
 def free_port() -> int:
-    """A port that nobody listens at."""
+    """Return a port without a listener."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         return int(probe.getsockname()[1])

@@ -305,7 +305,7 @@ def test_a_store_s_certificate_is_verified_for_its_name_by_the_authorities_that_
     (trusting,) = read_settings(agent(aliases=ALIASES), settings_files(own.certificate))
     (distrusting,) = read_settings(agent(aliases=ALIASES), settings_files(other.certificate))
     assert shown_certificate(WEST, trusting, shown).verified is True
-    assert "none of 1 trusted authorities has signed it" in shown_certificate(WEST, distrusting, shown).problem
+    assert "not signed by any of 1 trusted CAs" in shown_certificate(WEST, distrusting, shown).problem
     stranger = {"certificate": base64.b64encode(der(other.certificate)).decode()}
     assert "not valid for mesh-west.mesh.cilium.io" in shown_certificate(WEST, trusting, stranger).problem
     assert shown_certificate(WEST, trusting, {"detail": "hung up"}).verified is None

@@ -1,4 +1,4 @@
-"""What the observer of the database's workloads makes of Kubernetes objects."""
+"""Test the conversion of the database's Kubernetes objects to facts."""
 
 import pytest
 
@@ -85,7 +85,7 @@ def node(name, cpu="4", memory="16Gi", labels=None, taints=(), **spec):
 
 @pytest.fixture
 def cluster(make_cluster):
-    """Builds a recorded cluster of region A from what is at each path below its database's namespace."""
+    """A factory of fake clusters in region A, with objects by collection."""
 
     def make(**collections):
         paths = {
@@ -104,11 +104,11 @@ def cluster(make_cluster):
     return make
 
 
-def test_a_stateful_set_is_read_with_its_command_and_its_account(cluster):
-    told = read_stateful_sets(
+def test_reads_stateful_set_and_service_account(cluster):
+    facts = read_stateful_sets(
         cluster(stateful_sets=[stateful_set(serviceAccountName="crdb"), stateful_set("other")]), PLAN
     )
-    assert told.stateful_sets == (
+    assert facts.stateful_sets == (
         StatefulSet(
             A,
             A,
@@ -122,14 +122,14 @@ def test_a_stateful_set_is_read_with_its_command_and_its_account(cluster):
             storage=(("datadir", 50 * GIB),),
         ),
     )
-    assert told.service_accounts == ((A, "crdb"),)
+    assert facts.service_accounts == ((A, "crdb"),)
 
 
-def test_pods_are_those_of_the_stateful_set_and_tell_of_their_database_container(cluster):
+def test_reads_member_pods(cluster):
     listed = [pod("cockroachdb-10"), pod("cockroachdb-2", restarts=3, requests={"cpu": "500m", "memory": "1Gi"})]
-    found = read_pods(cluster(own_pods=[*listed, pod("cockroachdb-client"), pod("database-store-0")]), PLAN)
-    assert [each.name for each in found] == ["cockroachdb-2", "cockroachdb-10"]
-    assert found[0] == DatabasePod(
+    result = read_pods(cluster(own_pods=[*listed, pod("cockroachdb-client"), pod("database-store-0")]), PLAN)
+    assert [item.name for item in result] == ["cockroachdb-2", "cockroachdb-10"]
+    assert result[0] == DatabasePod(
         A,
         A,
         "cockroachdb-2",
@@ -145,19 +145,19 @@ def test_pods_are_those_of_the_stateful_set_and_tell_of_their_database_container
     )
 
 
-def test_a_pod_that_waits_for_a_node_has_none(cluster):
+def test_reads_pending_pod(cluster):
     waiting = pod("cockroachdb-0", phase="Pending", node=None)
     waiting["status"].pop("containerStatuses")
-    (found,) = read_pods(cluster(own_pods=[waiting]), PLAN)
-    assert (found.node, found.ready, found.started, found.restarts, found.cpu) == ("", False, "", 0, None)
+    (result,) = read_pods(cluster(own_pods=[waiting]), PLAN)
+    assert (result.node, result.ready, result.started, result.restarts, result.cpu) == ("", False, "", 0, None)
 
 
-def test_room_is_what_others_leave_on_nodes_that_database_pods_may_use(cluster):
-    own = pod("cockroachdb-0", requests={"cpu": "3"})
-    own["spec"] |= {"tolerations": [{"key": "dedicated", "value": "db"}], "nodeSelector": {"disk": "ssd"}}
+def test_reads_capacity_of_eligible_nodes(cluster):
+    member = pod("cockroachdb-0", requests={"cpu": "3"})
+    member["spec"] |= {"tolerations": [{"key": "dedicated", "value": "db"}], "nodeSelector": {"disk": "ssd"}}
     init = pod("web-0", requests={"cpu": "250m"}, namespace="default")
     init["spec"]["initContainers"] = [{"name": "init", "resources": {"requests": {"cpu": "1", "memory": "1Gi"}}}]
-    done = pod("job", requests={"cpu": "2"}, namespace="default", phase="Succeeded")
+    completed = pod("job", requests={"cpu": "2"}, namespace="default", phase="Succeeded")
     limited = pod("web-1", namespace="default")
     limited["spec"]["containers"][0]["resources"] = {"limits": {"cpu": "100m"}}
     ssd = {"disk": "ssd"}
@@ -168,29 +168,29 @@ def test_room_is_what_others_leave_on_nodes_that_database_pods_may_use(cluster):
         node("cordoned", labels=ssd, unschedulable=True),
         node("another", labels=ssd, taints=[{"key": "dedicated", "value": "web", "effect": "NoExecute"}]),
     ]
-    rooms = read_rooms(cluster(pods=[own, init, done, limited], nodes=nodes), PLAN)
-    assert rooms == (NodeRoom(A, "n1", 4000, 16 * GIB, 1100, GIB), NodeRoom(A, "n2", 4000, 16 * GIB))
+    capacities = read_rooms(cluster(pods=[member, init, completed, limited], nodes=nodes), PLAN)
+    assert capacities == (NodeRoom(A, "n1", 4000, 16 * GIB, 1100, GIB), NodeRoom(A, "n2", 4000, 16 * GIB))
 
 
-def test_claims_are_those_of_the_database_pods(cluster):
+def test_reads_member_claims(cluster):
     def claim(name, **status):
         spec = {"resources": {"requests": {"storage": "50Gi"}}, "storageClassName": "gp3"}
         return {"metadata": {"name": name, "namespace": A}, "spec": spec, "status": status}
 
     bound = claim("datadir-cockroachdb-0", phase="Bound", capacity={"storage": "50Gi"})
-    told = read_claims(
+    facts = read_claims(
         cluster(claims=[bound, claim("datadir-cockroachdb-1"), claim("datadir-database-store-0"), claim("other")]), PLAN
     )
-    assert told.claims == (
+    assert facts.claims == (
         VolumeClaim(A, A, "datadir-cockroachdb-0", "Bound", 50 * GIB, 50 * GIB, "gp3"),
         VolumeClaim(A, A, "datadir-cockroachdb-1", "Pending", 50 * GIB, None, "gp3"),
     )
 
 
-def test_a_default_class_is_known_by_its_annotation(cluster):
+def test_detects_default_storage_class(cluster):
     marked = {"metadata": {"name": "gp3", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}}}
-    told = read_storage_classes(cluster(classes=[marked, {"metadata": {"name": "slow"}}]))
-    assert [(each.name, each.default) for each in told.storage_classes] == [("gp3", True), ("slow", False)]
+    facts = read_storage_classes(cluster(classes=[marked, {"metadata": {"name": "slow"}}]))
+    assert [(item.name, item.default) for item in facts.storage_classes] == [("gp3", True), ("slow", False)]
 
 
 @pytest.mark.parametrize(
@@ -206,35 +206,34 @@ def test_a_default_class_is_known_by_its_annotation(cluster):
         ({"matchExpressions": [{"key": "tier", "operator": "DoesNotExist"}]}, ("cockroachdb-0",)),
     ],
 )
-def test_a_budget_covers_what_its_selector_picks(cluster, selector, covers):
+def test_budget_selector(cluster, selector, covers):
     spec = {"maxUnavailable": 1} | ({} if selector is None else {"selector": selector})
     budget = {"metadata": {"name": "b", "namespace": A}, "spec": spec}
     pods = [pod("cockroachdb-0"), pod("cockroachdb-1", {"app": "cockroachdb", "tier": "x"}), pod("client")]
-    told = read_budgets(cluster(budgets=[budget], own_pods=pods), PLAN)
-    assert told.budgets == (DisruptionBudget(A, A, "b", "1", "", covers),)
+    facts = read_budgets(cluster(budgets=[budget], own_pods=pods), PLAN)
+    assert facts.budgets == (DisruptionBudget(A, A, "b", "1", "", covers),)
 
 
-def test_bindings_of_the_whole_cluster_count_when_they_name_the_account_in_whatever_namespace(cluster):
+def test_filters_cluster_role_bindings_by_account_name(cluster):
     def binding(name, *subjects, **metadata):
         return {"metadata": {"name": name, **metadata}, "roleRef": {"name": "role"}, "subjects": list(subjects)}
 
     account = {"kind": "ServiceAccount", "name": "cockroachdb", "namespace": "default"}
     user = {"kind": "User", "name": "cockroachdb"}
-    told = read_bindings(
+    facts = read_bindings(
         cluster(
             bindings=[binding("local", user, namespace=A)],
-            cluster_bindings=[binding("everywhere", account), binding("strange", user), binding("empty")],
+            cluster_bindings=[binding("everywhere", account), binding("unrelated", user), binding("empty")],
         ),
         PLAN,
     )
-    assert told.bindings == (
+    assert facts.bindings == (
         Binding(A, A, "local", "role", (Subject("User", "", "cockroachdb"),)),
         Binding(A, "", "everywhere", "role", (Subject("ServiceAccount", "default", "cockroachdb"),)),
     )
 
 
-def test_what_may_not_be_listed_is_a_gap_of_its_own(make_cluster, make_mesh, monkeypatch):
-    """A right that is missing for one kind of object leaves the others to be judged."""
+def test_forbidden_kind_is_a_separate_gap(make_cluster, make_mesh, monkeypatch):
     forbidden = ApiError(A, "GET", 403, "forbidden")
     paths = {
         f"/apis/apps/v1/namespaces/{A}/statefulsets": [stateful_set()],

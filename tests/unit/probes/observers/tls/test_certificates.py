@@ -1,4 +1,4 @@
-"""Certification paths through an intermediate CA."""
+"""Test certification paths through an intermediate CA, and private key fingerprints."""
 
 import pytest
 from cryptography.hazmat.primitives import hashes
@@ -27,13 +27,13 @@ def intermediate(signer=ROOT, *, ca=True, days=1):
         pytest.param([ISSUER.certificate], False, id="self-signed"),
     ],
 )
-def test_an_intermediate(presented, verified):
+def test_verifies_intermediate(presented, verified):
     chain = [
         each.public_bytes(Encoding.DER) for each in (*load_certificates(ISSUER.issue("a").certificate), *presented)
     ]
     assert read_certificate(chain[0], "localhost", [ROOT.certificate], chain).verified is verified
 
 
-def test_a_ca_key_behind_another_key_is_not_overlooked():
+def test_rejects_several_keys_in_one_file():
     with pytest.raises(ValueError, match="several private keys"):
         key_fingerprint(ISSUER.issue("node").key + ISSUER.key_pem)
