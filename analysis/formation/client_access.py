@@ -129,7 +129,6 @@ def judge_large_rows(plan: Plan, database: Database) -> Verdict:
         what="large rows",
         violations=violations,
         gaps=gaps,
-        remedy="check the path MTU between these regions (NET-MTU-001 to NET-MTU-003)",
     )
 
 
