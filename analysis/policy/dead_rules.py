@@ -65,7 +65,7 @@ class _DeadRules:
             return DeadRule(unit.path, "unsatisfiable-selector", explanation=f"it can never select anything: {why}")
         if self._is_inhabited(unit) and not any(True for _ in self._pods.selected(unit.subject)):
             wanted = _told((unit.subject,))
-            return DeadRule(unit.path, "policy-selects-nobody", explanation=f"no pod of its cluster has {wanted}")
+            return DeadRule(unit.path, "selects-no-endpoints", explanation=f"no pod of its cluster has {wanted}")
         return None
 
     def _is_inhabited(self, unit: Unit) -> bool:
@@ -93,7 +93,7 @@ class _DeadRules:
         if peers is not None and self._is_inhabited(unit) and self._is_about_nobody(peers):
             what = f"no pod there is today is meant: {_told(peers.selectors)}"
             why = what if peers.selectors else "there is no service that it names, or nobody is behind it"
-            return DeadRule(rule.path, "matches-nobody-now", explanation=why)
+            return DeadRule(rule.path, "no-matching-peers", explanation=why)
         return None
 
     def _contradiction(self, rule: Rule, peers: Peers) -> DeadRule | None:

@@ -84,7 +84,7 @@ class DeadRules:
             return DeadRule(path, "unsatisfiable-by-implicit-labels", explanation=f"it selects nothing: {why}")
         if self._inhabited and not self._view.selected(policy):
             why = why_nobody(self._view, self._world, policy.selector, subjects=True)
-            return DeadRule(path, "policy-selects-nobody", explanation=f"it selects no endpoint of its cluster: {why}")
+            return DeadRule(path, "selects-no-endpoints", explanation=f"it selects no endpoint of its cluster: {why}")
         return None
 
     def _dead(self, policy: CalicoPolicy, rule: Rule) -> DeadRule | None:
@@ -118,7 +118,7 @@ class DeadRules:
                 members &= self._view.index.select(side.peer.known)
                 if not members:
                     why = why_nobody(self._view, self._world, side.peer.known, subjects=policed)
-                    return DeadRule(rule.name, "matches-nobody-now", explanation=f"its {name} is nobody: {why}")
+                    return DeadRule(rule.name, "no-matching-peers", explanation=f"its {name} is nobody: {why}")
             if why := self._undefined_ports(rule, side, members):
                 return DeadRule(rule.name, "named-port-undefined", explanation=why)
         return None

@@ -22,7 +22,7 @@ from analysis.policy.read import world_of
 IMPOSSIBLE = frozenset({"unsatisfiable-selector", "unsatisfiable-by-implicit-labels"})
 """Dead rule reasons: no label set can match."""
 
-NOBODY = frozenset({"matches-nobody-now", "policy-selects-nobody"})
+NOBODY = frozenset({"no-matching-peers", "selects-no-endpoints"})
 """Dead rule reasons: no existing endpoint matches."""
 
 _OF_RULE = re.compile(r"/(ingress|egress)(Deny)?/.*")

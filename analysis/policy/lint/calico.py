@@ -174,7 +174,7 @@ def _outsiders(path: FieldPath, text: Any) -> Iterator[Complaint]:
             path,
             "this also means host endpoints and global network sets, which are in no namespace",
             f"add `&& {_IN_SOME_NAMESPACE}`",
-            check="means-outsiders-too",
+            check="matches-non-namespaced",
         )
 
 

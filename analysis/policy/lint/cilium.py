@@ -118,5 +118,5 @@ def _outsiders(path: FieldPath, selector: Any) -> Iterator[Complaint]:
             path,
             "up to Cilium 1.18 this also means the world, hosts and remote nodes, which are in no namespace",
             f"add an expression {{key: {expressions[0]['key']}, operator: Exists}}",
-            check="means-outsiders-too",
+            check="matches-non-namespaced",
         )

@@ -61,12 +61,12 @@ CHECKS: Mapping[str, tuple[Level, str]] = {
     "entity-none": (Level.NOTE, "The entity none is nobody."),
     "staged-not-enforced": (Level.NOTE, "A staged policy is shown, never enforced."),
     "named-port-undefined": (Level.WARNING, "No container has a port of that name."),
-    "matches-nobody-now": (Level.NOTE, "Nobody has these labels today."),
-    "policy-selects-nobody": (Level.WARNING, "The policy selects no pod that there is."),
+    "no-matching-peers": (Level.NOTE, "Nobody has these labels today."),
+    "selects-no-endpoints": (Level.WARNING, "The policy selects no pod that there is."),
     "denies-everything": (Level.WARNING, "None of its rules lets anything through, so what remains is denial."),
     "dns-blocked": (Level.WARNING, "Pods that may not ask DNS cannot find anybody by name."),
     "selects-host-endpoints": (Level.WARNING, "Without a namespaceSelector it polices the nodes themselves too."),
-    "means-outsiders-too": (Level.WARNING, "A negated namespace also means whoever is in no namespace."),
+    "matches-non-namespaced": (Level.WARNING, "A negated namespace also means whoever is in no namespace."),
     "impossible-value": (Level.WARNING, "No Kubernetes label can have that value."),
 }
 """Every sort of finding: how grave it is, and what it means."""

@@ -45,7 +45,7 @@ def test_a_service_is_missed_only_where_services_are_known() -> None:
     group = {"engine": "cilium", "policies": [policy]}
     assert dead_rules_of_union(world_of(group)) == ()
     (found,) = dead_rules_of_union(world_of(group | {"options": {"cilium_services": {"web/other": {"selector": {}}}}}))
-    assert (found.reason, "no service" in found.explanation) == ("matches-nobody-now", True)
+    assert (found.reason, "no service" in found.explanation) == ("no-matching-peers", True)
 
 
 @pytest.mark.parametrize("engine", ["cilium", "kubernetes"])

@@ -124,7 +124,7 @@ def test_a_policy_that_is_well_is_left_in_peace(run: Run) -> None:
         ),
         (
             CALICO + "      ingress: [{action: Allow, source: {namespaceSelector: a != 'b'}}]",
-            [("means-outsiders-too", 7)],
+            [("matches-non-namespaced", 7)],
         ),
         (KUBERNETES + "      ingress: [{form: []}]", [("unknown-field", 7)]),
         (KUBERNETES + "      ingress: [{from: [{}]}]", [("invalid", 7)]),

@@ -136,7 +136,7 @@ def test_a_rule_that_leaves_something_casts_no_shadow(first):
 
 def test_a_policy_that_selects_nobody_is_told_once_and_why():
     dead = found(gnp("p", selector='geography == "us-east-1"', ingress=[{"action": "Allow"}, {"action": "Deny"}]))
-    assert dead["gnp/p"].reason == "policy-selects-nobody"
+    assert dead["gnp/p"].reason == "selects-no-endpoints"
     assert dead["gnp/p"].explanation.endswith("nobody has the label geography")
     [abroad] = found(gnp("p", selector='app == "far"', ingress=[{"action": "Allow"}])).values()
     assert "its own cluster alone" in abroad.explanation
@@ -145,7 +145,7 @@ def test_a_policy_that_selects_nobody_is_told_once_and_why():
 def test_a_peer_of_another_cluster_needs_federation():
     policy = gnp("p", ingress=[{"action": "Allow", "source": {"selector": 'zone == "west"'}}])
     dead = found(policy)["gnp/p/ingress/0"]
-    assert dead.reason == "matches-nobody-now"
+    assert dead.reason == "no-matching-peers"
     assert "federation" in dead.explanation
     assert not found(policy, options=EngineOptions(federation=True))
 
