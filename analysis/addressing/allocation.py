@@ -1,4 +1,4 @@
-"""NET-ADDR: is every address where the addressing plan wants it, and nowhere twice?"""
+"""Verify that CIDRs, IPAM blocks and IP addresses match the plan and do not overlap (NET-ADDR)."""
 
 from __future__ import annotations
 
@@ -17,55 +17,53 @@ from analysis.facts.findings import gap_findings
 from analysis.routing.expected import is_reflector
 
 SERVICE_ZONE = ".svc."
-"""Part of every zone that belongs to services of a cluster."""
+"""A substring of every DNS zone that holds Kubernetes Services."""
 
 DNS_SERVICE = ("kube-system", "kube-dns")
-"""Namespace and name of the Service that every distribution gives its cluster DNS."""
+"""(namespace, name) of the cluster DNS Service."""
 
 
 def judge_networks_disjoint(plan: Plan, networks: Networks) -> Verdict:
-    """NET-ADDR-001: the networks of the regions share no address."""
-    known = [(network.cidr, network.region) for network in networks.networks]
+    """Verify that the VPC CIDRs are disjoint (NET-ADDR-001)."""
+    cidrs = [(vpc.cidr, vpc.region) for vpc in networks.networks]
     return conclude(
-        expected=f"the networks of the {len(plan.regions)} regions do not overlap",
-        examined=len(list(combinations({region for _, region in known}, 2))),
-        what="pairs of networks",
+        expected=f"the VPC CIDRs of the {len(plan.regions)} regions do not overlap",
+        examined=len(list(combinations({region for _, region in cidrs}, 2))),
+        what="VPC pairs",
         violations=[
             Finding(
-                f"the networks of {region} and {other}",
-                "no address in common",
+                f"the VPCs of {region} and {other}",
+                "disjoint CIDRs",
                 f"{cidr} and {nested} overlap",
-                "peering cannot route between networks that share addresses",
+                "VPC peering cannot route between overlapping CIDRs",
             )
-            for (cidr, region), (nested, other) in overlaps(known)
+            for (cidr, region), (nested, other) in overlaps(cidrs)
         ],
         gaps=gap_findings(networks.gaps, "networks") + _unknown_networks(plan, networks),
     )
 
 
 def judge_subnets_as_planned(plan: Plan, networks: Networks) -> Verdict:
-    """NET-ADDR-002: subnets lie inside their network, and the planned node subnet is one of them.
-
-    Where a region has further networks (NET-UNDR-001), only the one that is meant is looked at.
-    """
+    """Verify that each VPC has the planned node subnet and contains all its subnets (NET-ADDR-002)."""
     violations: list[Finding] = []
     warnings: list[str] = []
     examined = 0
-    for region, network in _meant(plan, networks):
-        where = f"the network of {network.region}"
-        if region.network is not None and network.cidr != region.network:
-            violations.append(Finding(where, str(region.network), str(network.cidr)))
-        if region.node_cidr not in network.subnets:
-            present = listed(network.subnets) or "no subnet at all"
-            violations.append(Finding(where, f"the node subnet {region.node_cidr}", present))
-        for subnet in network.subnets:
+    for region, vpc in _meant(plan, networks):
+        vpc_name = f"the VPC of {vpc.region}"
+        if region.network is not None and vpc.cidr != region.network:
+            violations.append(Finding(vpc_name, str(region.network), str(vpc.cidr)))
+        if region.node_cidr not in vpc.subnets:
+            subnets = listed(vpc.subnets) or "no subnets"
+            violations.append(Finding(vpc_name, f"the node subnet {region.node_cidr}", subnets))
+        for subnet in vpc.subnets:
             examined += 1
-            if not subnet.subnet_of(network.cidr):
-                violations.append(Finding(f"subnet {subnet} of {network.region}", f"inside {network.cidr}", "outside"))
+            if not subnet.subnet_of(vpc.cidr):
+                subject = f"subnet {subnet} of {vpc.region}"
+                violations.append(Finding(subject, f"inside {vpc.cidr}", f"outside {vpc.cidr}"))
             elif subnet != region.node_cidr:
-                warnings.append(f"{network.region} has a subnet that the plan does not mention: {subnet}")
+                warnings.append(f"{vpc.region} has an unplanned subnet: {subnet}")
     return conclude(
-        expected="each region's network holds the node subnet of the plan, and its subnets lie inside it",
+        expected="each VPC has the planned node subnet, and all its subnets lie inside the VPC CIDR",
         examined=examined,
         what="subnets",
         violations=violations,
@@ -75,58 +73,53 @@ def judge_subnets_as_planned(plan: Plan, networks: Networks) -> Verdict:
 
 
 def _meant(plan: Plan, networks: Networks) -> Iterator[tuple[RegionPlan, Network]]:
-    """The network of each region: the planned one, else that which serves the nodes, else any."""
+    """Yield one VPC per region, preferring the planned CIDR, then the node subnet. NET-UNDR-001 reports extra VPCs."""
     for region in plan.regions:
-        found = [network for network in networks.networks if network.region == region.name]
-        found.sort(key=lambda network: (network.cidr != region.network, region.node_cidr not in network.subnets))
-        yield from ((region, network) for network in found[:1])
+        vpcs = [vpc for vpc in networks.networks if vpc.region == region.name]
+        vpcs.sort(key=lambda vpc: (vpc.cidr != region.network, region.node_cidr not in vpc.subnets))
+        yield from ((region, vpc) for vpc in vpcs[:1])
 
 
 def judge_pod_ranges_disjoint(plan: Plan, addressing: Addressing) -> Verdict:
-    """NET-ADDR-003: the pools that clusters hand out addresses from share none."""
+    """Verify that the enabled IP pools of different clusters are disjoint (NET-ADDR-003)."""
     pools = _enabled(plan, addressing)
-    serving = {pool.region for pool in pools}
+    regions = {pool.region for pool in pools}
     return conclude(
-        expected=f"the pod ranges of the {len(plan.regions)} clusters do not overlap",
-        examined=len(list(combinations(serving, 2))),
-        what="pairs of clusters",
+        expected=f"the pod CIDRs of the {len(plan.regions)} clusters do not overlap",
+        examined=len(list(combinations(regions, 2))),
+        what="cluster pairs",
         violations=[
             Finding(
                 f"pool {pool.name} of {pool.region} and pool {other.name} of {other.region}",
-                "no address in common",
+                "disjoint CIDRs",
                 f"{pool.cidr} and {other.cidr} overlap",
-                "both clusters can give the same address to different pods",
+                "both clusters can allocate the same pod IP",
             )
             for (_, pool), (_, other) in overlaps((pool.cidr, pool) for pool in pools)
             if pool.region != other.region
         ],
-        gaps=gap_findings(addressing.gaps) + unseen_regions(plan, serving, "an enabled pool of pod addresses"),
+        gaps=gap_findings(addressing.gaps) + unseen_regions(plan, regions, "an enabled IP pool"),
     )
 
 
 def judge_service_ranges(plan: Plan, configuration: MeshConfiguration) -> Verdict:
-    """NET-ADDR-004: service ranges that are routed between clusters share no address.
-
-    Where they are not routed, sharing is allowed and remarked on, and nothing may rely on a remote ClusterIP: no DNS
-    server forwards to one.
-    """
+    """Verify that routed service CIDRs are disjoint, and that DNS does not rely on unrouted ones (NET-ADDR-004)."""
     pairs = [
         Finding(
-            f"the service ranges of {region} and {other}",
-            "no address in common",
+            f"the service CIDRs of {region} and {other}",
+            "disjoint CIDRs",
             f"{cidr} and {nested} overlap",
-            "one ClusterIP means two different services",
+            "the same ClusterIP can refer to two Services",
         )
         for (cidr, region), (nested, other) in overlaps(_service_ranges(plan, configuration))
         if region != other
     ]
-    number = len(plan.regions)
     return conclude(
-        expected=f"the service ranges of the {number} clusters, which are routed, do not overlap"
+        expected=f"the routed service CIDRs of the {len(plan.regions)} clusters do not overlap"
         if plan.services_routed
-        else "service ranges, which are not routed, may overlap, and no DNS server forwards into another cluster's",
+        else "service CIDRs are not routed and may overlap; no DNS server forwards to a remote ClusterIP",
         examined=len(list(combinations(plan.regions, 2))),
-        what="pairs of clusters",
+        what="cluster pairs",
         violations=pairs if plan.services_routed else _forwards_to_services(plan, configuration),
         gaps=gap_findings(configuration.gaps) + _unknown_identities(plan, configuration),
         warnings=() if plan.services_routed else [f"{pair.subject}: {pair.observed}" for pair in pairs],
@@ -134,37 +127,34 @@ def judge_service_ranges(plan: Plan, configuration: MeshConfiguration) -> Verdic
 
 
 def judge_ranges_apart(plan: Plan, addressing: Addressing, configuration: MeshConfiguration) -> Verdict:
-    """NET-ADDR-005: node, pod and service ranges of all clusters share no address.
-
-    Service ranges that are not routed may be the same in several clusters (NET-ADDR-004).
-    """
-    observed = [(pool.cidr, (pool.region, "pod range")) for pool in _enabled(plan, addressing)]
-    ranges = {
-        *((region.node_cidr, (region.name, "node range")) for region in plan.regions),
-        *((region.pod_cidr, (region.name, "pod range")) for region in plan.regions),
-        *((cidr, (region, "service range")) for cidr, region in _service_ranges(plan, configuration)),
+    """Verify that the node, pod and service CIDRs of all clusters are disjoint (NET-ADDR-005)."""
+    observed = [(pool.cidr, (pool.region, "pod CIDR")) for pool in _enabled(plan, addressing)]
+    cidrs = {
+        *((region.node_cidr, (region.name, "node CIDR")) for region in plan.regions),
+        *((region.pod_cidr, (region.name, "pod CIDR")) for region in plan.regions),
+        *((cidr, (region, "service CIDR")) for cidr, region in _service_ranges(plan, configuration)),
         *observed,
     }
     violations = []
-    for (cidr, (region, kind)), (nested, (other, other_kind)) in overlaps(sorted(ranges)):
+    for (cidr, (region, kind)), (nested, (other, other_kind)) in overlaps(sorted(cidrs)):
         if (region, kind) == (other, other_kind):
             continue
-        one_subnet = region == other and {kind, other_kind} == {"node range", "pod range"}
+        one_subnet = region == other and {kind, other_kind} == {"node CIDR", "pod CIDR"}
         if one_subnet and plan.cni is Cni.NATIVE and plan.region(region).allocates_per_pod:
             continue  # the VPC allocates both, so they cannot collide
-        if kind == other_kind == "service range" and not plan.services_routed:
+        if kind == other_kind == "service CIDR" and not plan.services_routed:
             continue
         violations.append(
             Finding(
                 f"the {kind} of {region} and the {other_kind} of {other}",
-                "no address in common",
+                "disjoint CIDRs",
                 f"{cidr} and {nested} overlap",
             )
         )
     return conclude(
-        expected="node, pod and service ranges of all clusters do not overlap",
-        examined=len(ranges),
-        what="ranges",
+        expected="node, pod and service CIDRs of all clusters do not overlap",
+        examined=len(cidrs),
+        what="node, pod and service CIDRs",
         violations=violations,
         gaps=[
             *gap_findings([*addressing.gaps, *configuration.gaps]),
@@ -175,32 +165,32 @@ def judge_ranges_apart(plan: Plan, addressing: Addressing, configuration: MeshCo
 
 
 def judge_pod_addresses(plan: Plan, inventory: Inventory) -> Verdict:
-    """NET-ADDR-006: every pod that is not on the host network has an address of its cluster's pod range."""
-    ranges = {region.name: region.pod_cidr for region in plan.regions}
+    """Verify that every pod IP outside the host network lies in its cluster's pod CIDR (NET-ADDR-006)."""
+    cidrs = {region.name: region.pod_cidr for region in plan.regions}
     pods = [
-        (pod, pod.ip) for pod in inventory.pods if pod.ip is not None and not pod.host_network and pod.region in ranges
+        (pod, pod.ip) for pod in inventory.pods if pod.ip is not None and not pod.host_network and pod.region in cidrs
     ]
     return conclude(
-        expected="every pod has an address of its cluster's pod range: "
-        + listed((f"{name} {cidr}" for name, cidr in ranges.items()), limit=8),
+        expected="every pod IP lies in its cluster's pod CIDR: "
+        + listed((f"{name} {cidr}" for name, cidr in cidrs.items()), limit=8),
         examined=len(pods),
-        what="pods",
+        what="pod IPs",
         violations=[
             Finding(
                 f"pod {pod.namespace}/{pod.name} in {pod.region}, on {pod.node}",
-                f"an address of {ranges[pod.region]}",
+                f"an IP address in {cidrs[pod.region]}",
                 str(address),
-                _owner_of(plan, IPv4Network(address)) or "it was started before the CNI, or takes from another pool",
+                _owner_of(plan, IPv4Network(address)) or "the pod predates the CNI or uses another IP pool",
             )
             for pod, address in pods
-            if address not in ranges[pod.region]
+            if address not in cidrs[pod.region]
         ],
         gaps=gap_findings(inventory.gaps) + unseen_regions(plan, (pod.region for pod in inventory.pods), "pods"),
     )
 
 
 def judge_service_addresses(plan: Plan, inventory: Inventory) -> Verdict:
-    """NET-ADDR-007: ClusterIPs come from the service range, and kube-dns has the planned one."""
+    """Verify that ClusterIPs lie in the service CIDR and that kube-dns has the planned one (NET-ADDR-007)."""
     violations: list[Finding] = []
     services = [service for service in inventory.services if service.cluster_ip is not None]
     for region in plan.regions:
@@ -208,7 +198,7 @@ def judge_service_addresses(plan: Plan, inventory: Inventory) -> Verdict:
         violations += [
             Finding(
                 f"service {service.namespace}/{service.name} in {region.name}",
-                f"a ClusterIP of {region.service_cidr}",
+                f"a ClusterIP in {region.service_cidr}",
                 str(service.cluster_ip),
             )
             for service in local
@@ -220,84 +210,82 @@ def judge_service_addresses(plan: Plan, inventory: Inventory) -> Verdict:
                 Finding(
                     f"service {'/'.join(DNS_SERVICE)} in {region.name}",
                     f"the planned ClusterIP {region.dns_address}",
-                    str(dns[0]) if dns else "there is no such service",
+                    str(dns[0]) if dns else "Service not found",
                     "DNS servers of the other clusters forward to the planned address",
                 )
             )
     return conclude(
-        expected="every ClusterIP comes from its cluster's service range, kube-dns at "
+        expected="every ClusterIP lies in its cluster's service CIDR, with kube-dns at "
         + listed((region.dns_address for region in plan.regions), limit=8),
         examined=len(services),
-        what="services",
+        what="ClusterIPs",
         violations=violations,
         gaps=gap_findings(inventory.gaps) + unseen_regions(plan, (service.region for service in services), "services"),
     )
 
 
 def judge_node_addresses(plan: Plan, inventory: Inventory) -> Verdict:
-    """NET-ADDR-008: every node's InternalIP lies in its region's node subnet."""
-    ranges = {region.name: region.node_cidr for region in plan.regions}
-    nodes = [node for node in inventory.nodes if node.region in ranges]
+    """Verify that every InternalIP lies in its region's node subnet (NET-ADDR-008)."""
+    cidrs = {region.name: region.node_cidr for region in plan.regions}
+    nodes = [node for node in inventory.nodes if node.region in cidrs]
     return conclude(
         expected="every node's InternalIP lies in its region's node subnet: "
-        + listed((f"{name} {cidr}" for name, cidr in ranges.items()), limit=8),
+        + listed((f"{name} {cidr}" for name, cidr in cidrs.items()), limit=8),
         examined=len(nodes),
-        what="nodes",
+        what="node InternalIPs",
         violations=[
             Finding(
                 f"node {qualified((node.region, node.name))}",
-                f"an InternalIP in {ranges[node.region]}",
+                f"an InternalIP in {cidrs[node.region]}",
                 str(node.internal_ip or "no InternalIP"),
                 _owner_of(plan, IPv4Network(node.internal_ip)) if node.internal_ip else None,
             )
             for node in nodes
-            if node.internal_ip is None or node.internal_ip not in ranges[node.region]
+            if node.internal_ip is None or node.internal_ip not in cidrs[node.region]
         ],
         gaps=gap_findings(inventory.gaps) + _unknown_nodes(plan, inventory),
     )
 
 
 def judge_blocks_in_own_range(plan: Plan, addressing: Addressing) -> Verdict:
-    """NET-ADDR-009: blocks of addresses are taken from the cluster's own pod range."""
-    ranges = {region.name: region.pod_cidr for region in plan.regions}
-    blocks = [block for block in addressing.blocks if block.region in ranges]
+    """Verify that every IPAM block lies in its cluster's pod CIDR (NET-ADDR-009)."""
+    cidrs = {region.name: region.pod_cidr for region in plan.regions}
+    blocks = [block for block in addressing.blocks if block.region in cidrs]
     return conclude(
-        expected="every block of pod addresses lies in its own cluster's pod range",
+        expected="every IPAM block lies in its own cluster's pod CIDR",
         examined=len(blocks),
-        what="blocks",
+        what="IPAM blocks",
         violations=[
             Finding(
                 f"block {block.cidr} of {_block_owner(block)}",
-                f"inside {ranges[block.region]}",
-                _owner_of(plan, block.cidr) or "it lies in no range of the plan",
-                "a pool of a remote range is enabled where it must be disabled"
-                if _owner_of(plan, block.cidr)
-                else None,
+                f"inside {cidrs[block.region]}",
+                _owner_of(plan, block.cidr) or "outside all planned CIDRs",
+                "the IP pool for a remote CIDR is not disabled" if _owner_of(plan, block.cidr) else None,
             )
             for block in blocks
-            if not block.cidr.subnet_of(ranges[block.region])
+            if not block.cidr.subnet_of(cidrs[block.region])
         ],
         gaps=gap_findings(addressing.gaps) + _unknown_blocks(plan, addressing),
     )
 
 
 def judge_blocks_owned_once(plan: Plan, addressing: Addressing) -> Verdict:
-    """NET-ADDR-010: no address lies in blocks of two owners, anywhere in the mesh."""
+    """Verify that the IPAM blocks of different nodes are disjoint across the mesh (NET-ADDR-010)."""
     owned = {(block.cidr, (block.region, block.node)) for block in addressing.blocks if block.node is not None}
     owners: defaultdict[IPv4Network, set[tuple[str, str]]] = defaultdict(set)
     for (cidr, owner), (_, other) in overlaps(sorted(owned)):
         if owner != other:
             owners[cidr] |= {owner, other}
     return conclude(
-        expected="no block of pod addresses is owned by two nodes",
+        expected="no IPAM block is owned by two nodes",
         examined=len({cidr for cidr, _ in owned}),
-        what="blocks",
+        what="IPAM blocks",
         violations=[
             Finding(
                 f"block {cidr}",
-                "one owner in the whole mesh",
+                "a single owner across all clusters",
                 f"claimed by {listed(map(qualified, sorted(claimants)))}",
-                "routes for the block lead to one of them, and pods of the other are cut off",
+                "the block is routed to one of the nodes, so pods on the other are unreachable",
             )
             for cidr, claimants in owners.items()
         ],
@@ -306,14 +294,13 @@ def judge_blocks_owned_once(plan: Plan, addressing: Addressing) -> Verdict:
 
 
 def judge_block_sizes(plan: Plan, addressing: Addressing) -> Verdict:
-    """NET-ADDR-011: blocks, and the pools that they come from, have the planned size."""
+    """Verify that IPAM blocks and enabled IP pools have the planned block size (NET-ADDR-011)."""
     sizes = {region.name: region.block_size for region in plan.regions}
     blocks = [block for block in addressing.blocks if block.region in sizes]
     return conclude(
-        expected="blocks of pod addresses are "
-        + listed((f"/{size} in {name}" for name, size in sizes.items()), limit=8),
+        expected="IPAM blocks are " + listed((f"/{size} in {name}" for name, size in sizes.items()), limit=8),
         examined=len(blocks),
-        what="blocks",
+        what="IPAM blocks",
         violations=[
             *(
                 Finding(f"pool {pool.name} of {pool.region}", f"blocks of /{sizes[pool.region]}", f"/{pool.block_size}")
@@ -335,30 +322,30 @@ def judge_block_sizes(plan: Plan, addressing: Addressing) -> Verdict:
 
 
 def judge_node_names_unique(plan: Plan, inventory: Inventory) -> Verdict:
-    """NET-ADDR-012: no node name occurs in two clusters."""
+    """Verify that node names are unique across clusters (NET-ADDR-012)."""
     regions: defaultdict[str, list[str]] = defaultdict(list)
     for node in inventory.nodes:
         regions[node.name].append(node.region)
     return conclude(
-        expected="every node name occurs once in the whole mesh",
+        expected="node names are unique across all clusters",
         examined=len(regions),
         what="node names",
         violations=[
             Finding(
                 f"node name {name}",
                 "one node",
-                f"a node in {listed(sorted(where))}",
-                "federation and monitoring cannot tell the nodes apart",
+                f"used in {listed(sorted(clusters))}",
+                "federation and monitoring cannot distinguish the nodes",
             )
-            for name, where in sorted(regions.items())
-            if len(where) > 1
+            for name, clusters in sorted(regions.items())
+            if len(clusters) > 1
         ],
         gaps=gap_findings(inventory.gaps) + _unknown_nodes(plan, inventory),
     )
 
 
 def judge_node_count(plan: Plan, inventory: Inventory) -> Verdict:
-    """NET-ADDR-013: every region has the planned number of nodes, all of them Ready."""
+    """Verify that every cluster has the planned number of nodes, all Ready (NET-ADDR-013)."""
     violations: list[Finding] = []
     for region in plan.regions:
         nodes = [node for node in inventory.nodes if node.region == region.name]
@@ -372,7 +359,7 @@ def judge_node_count(plan: Plan, inventory: Inventory) -> Verdict:
             if not node.ready
         ]
     return conclude(
-        expected="the planned nodes are there and Ready: "
+        expected="the planned nodes are registered and Ready: "
         + listed((f"{region.node_count} in {region.name}" for region in plan.regions), limit=8),
         examined=len(inventory.nodes),
         what="nodes",
@@ -384,9 +371,9 @@ def judge_node_count(plan: Plan, inventory: Inventory) -> Verdict:
 def borrowable_address(
     region: RegionPlan, inventory: Inventory, addressing: Addressing
 ) -> tuple[Node, IPv4Address] | None:
-    """A Ready node, and a free address in another node's block that it would advertise as a /32; None without one.
+    """Return a Ready node and a free address in another node's block that it would advertise as a /32, or None.
 
-    A node exports no route that lies inside its own blocks, so a reflector can lend to another reflector only.
+    A node exports no route inside its own blocks, so only a route reflector can borrow from a route reflector.
     """
     nodes = {node.name: node for node in inventory.nodes if node.region == region.name and node.ready}
     candidates = (
@@ -402,13 +389,13 @@ def borrowable_address(
 
 
 def spare_block(region: RegionPlan, addressing: Addressing) -> IPv4Network | None:
-    """The last block of a cluster's pod range that no block of the mesh overlaps; None when all are taken."""
-    taken = PrefixTable((block.cidr, block) for block in addressing.blocks)
+    """Return the highest block in the region's pod CIDR that overlaps no allocated block, or None."""
+    allocated = PrefixTable((block.cidr, block) for block in addressing.blocks)
     owned = {block.cidr for block in addressing.blocks}
-    for number in reversed(range(2 ** (region.block_size - region.pod_cidr.prefixlen))):
-        first = int(region.pod_cidr.network_address) + (number << (ADDRESS_BITS - region.block_size))
+    for index in reversed(range(2 ** (region.block_size - region.pod_cidr.prefixlen))):
+        first = int(region.pod_cidr.network_address) + (index << (ADDRESS_BITS - region.block_size))
         cidr = IPv4Network((first, region.block_size))
-        if not taken.longest(cidr) and not any(other.subnet_of(cidr) for other in owned):
+        if not allocated.longest(cidr) and not any(other.subnet_of(cidr) for other in owned):
             return cidr
     return None
 
@@ -419,7 +406,7 @@ def _enabled(plan: Plan, addressing: Addressing) -> list[Pool]:
 
 
 def _service_ranges(plan: Plan, configuration: MeshConfiguration) -> list[tuple[IPv4Network, str]]:
-    """The planned service ranges, and those that clusters really advertise, each once."""
+    """Return the distinct (CIDR, region) pairs, planned or advertised."""
     return sorted(
         {
             *((region.service_cidr, region.name) for region in plan.regions),
@@ -433,33 +420,34 @@ def _service_ranges(plan: Plan, configuration: MeshConfiguration) -> list[tuple[
 
 
 def _forwards_to_services(plan: Plan, configuration: MeshConfiguration) -> list[Finding]:
-    """DNS forwards to a ClusterIP of another cluster.
+    """Return a finding for each DNS forwarding target in a remote service CIDR.
 
-    An address that the own service range holds too is one for zones of clusters, which nobody forwards to themselves.
+    An address that is also in the local service CIDR counts as remote only for Service zones, which a cluster never
+    forwards to itself.
     """
-    own = {region.name: region.service_cidr for region in plan.regions}
+    service_cidrs = {region.name: region.service_cidr for region in plan.regions}
     return [
         Finding(
             f"cluster {forward.region}: DNS zone {forward.zone}",
-            "to be forwarded to addresses that other clusters can reach, such as NodePorts",
-            f"forwarded to {address}:{port}, in the service range of {listed(sorted(holders))}",
-            "a ClusterIP means nothing outside its own cluster here: service ranges are not routed",
+            "a target that is reachable across clusters, such as a NodePort",
+            f"forwarded to {address}:{port}, in the service CIDR of {listed(sorted(remotes))}",
+            "service CIDRs are not routed, so a ClusterIP is unreachable from other clusters",
             Layer.DNS,
         )
         for forward in configuration.dns_forwards
-        if forward.region in own
+        if forward.region in service_cidrs
         for address, port in forward.targets
-        if (holders := [r.name for r in plan.others(forward.region) if address in r.service_cidr])
-        and (address not in own[forward.region] or SERVICE_ZONE in f".{forward.zone}.")
+        if (remotes := [r.name for r in plan.others(forward.region) if address in r.service_cidr])
+        and (address not in service_cidrs[forward.region] or SERVICE_ZONE in f".{forward.zone}.")
     ]
 
 
 def _owner_of(plan: Plan, prefix: IPv4Network) -> str | None:
-    """What the plan says of that prefix, in words; None when it lies in no planned range."""
+    """Describe the planned CIDR that contains the prefix; None if there is none."""
     for region in plan.regions:
         for kind, cidr in (("pod", region.pod_cidr), ("node", region.node_cidr), ("service", region.service_cidr)):
             if prefix.subnet_of(cidr):
-                return f"it belongs to the {kind} range {cidr} of {region.name}"
+                return f"{prefix} is in the {kind} CIDR {cidr} of {region.name}"
     return None
 
 
@@ -468,15 +456,15 @@ def _block_owner(block: Block) -> str:
 
 
 def _unknown_networks(plan: Plan, networks: Networks) -> list[Finding]:
-    return unseen_regions(plan, (network.region for network in networks.networks), "the region's network")
+    return unseen_regions(plan, (vpc.region for vpc in networks.networks), "its VPC")
 
 
 def _unknown_blocks(plan: Plan, addressing: Addressing) -> list[Finding]:
-    return unseen_regions(plan, (block.region for block in addressing.blocks), "blocks of pod addresses")
+    return unseen_regions(plan, (block.region for block in addressing.blocks), "IPAM blocks")
 
 
 def _unknown_identities(plan: Plan, configuration: MeshConfiguration) -> list[Finding]:
-    return unseen_regions(plan, (identity.region for identity in configuration.identities), "advertised service ranges")
+    return unseen_regions(plan, (identity.region for identity in configuration.identities), "advertised service CIDRs")
 
 
 def _unknown_nodes(plan: Plan, inventory: Inventory) -> list[Finding]:

@@ -1,4 +1,4 @@
-"""Pools and blocks of pod addresses."""
+"""Facts about pod IPAM: IP pools and per-node address blocks."""
 
 from __future__ import annotations
 
@@ -10,9 +10,13 @@ from analysis.facts.gap import Gap
 
 @dataclass(frozen=True)
 class Pool:
-    """A range of pod (or remote) addresses known to a cluster's CNI, defaults filled in.
+    """An IP pool of a cluster's CNI, with defaults applied.
 
-    `encapsulation` is "ipip", "vxlan" or "none"; `encapsulation_mode` "always", "cross-subnet" or "never".
+    Attributes:
+        disabled: no addresses are allocated from it, as with a pool for a remote CIDR.
+        encapsulation: "ipip", "vxlan" or "none".
+        encapsulation_mode: "always", "cross-subnet" or "never".
+        block_size: the prefix length of its blocks.
     """
 
     region: str
@@ -27,7 +31,7 @@ class Pool:
 
 @dataclass(frozen=True)
 class Block:
-    """A block of addresses and the node that owns it; `addresses` are the ones given out."""
+    """An IPAM block or per-node pod CIDR. `node` is None without an affinity; `addresses` are the allocated IPs."""
 
     region: str
     cidr: IPv4Network
@@ -38,7 +42,7 @@ class Block:
 
 @dataclass(frozen=True)
 class Addressing:
-    """Pools and blocks of every cluster."""
+    """The IP pools and IPAM blocks of all clusters."""
 
     pools: tuple[Pool, ...]
     blocks: tuple[Block, ...]

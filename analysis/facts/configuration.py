@@ -1,4 +1,4 @@
-"""What the clusters were told about each other."""
+"""Facts about cross-cluster configuration: ASNs, cluster ids, BGP peers and DNS forwarding."""
 
 from __future__ import annotations
 
@@ -10,15 +10,14 @@ from analysis.facts.gap import Gap
 
 @dataclass(frozen=True)
 class ClusterIdentity:
-    """How a cluster presents itself to the mesh.
+    """A cluster's identifiers and cluster-wide mesh settings.
 
     Attributes:
-        as_number: AS of the cluster's nodes (BGP), else None.
-        cluster_id: Cilium cluster id, else None.
-        cluster_name: Cilium cluster name, else None.
-        full_node_mesh: every node peers with every other (must be off with reflectors); None when not BGP.
-        advertised_service_cidrs: service ranges announced to the other clusters.
-        accepted_tunnel_sources: CIDRs outside the cluster from which tunnel packets are accepted.
+        as_number: the default ASN of its nodes; None without BGP.
+        cluster_id: Cilium only, as is `cluster_name`.
+        full_node_mesh: Calico's `nodeToNodeMeshEnabled`; None without BGP.
+        advertised_service_cidrs: Calico's `serviceClusterIPs`.
+        accepted_tunnel_sources: external CIDRs from which tunnel packets are accepted (`externalNodesList`).
     """
 
     region: str
@@ -32,7 +31,7 @@ class ClusterIdentity:
 
 @dataclass(frozen=True)
 class NodeOverride:
-    """A per-node deviation from the cluster's identity: its own AS, its reflector cluster id."""
+    """Per-node BGP settings: an ASN override and the route reflector cluster id."""
 
     region: str
     node: str
@@ -42,10 +41,10 @@ class NodeOverride:
 
 @dataclass(frozen=True)
 class Peering:
-    """A configured peering (Calico BGPPeer).
+    """A Calico BGPPeer.
 
-    `peer_ip` or `peer_selector` names the remote side; `node`/`node_selector` the local one (both None: all nodes).
-    `authenticated` says that a password is configured (RFC 2385).
+    `peer_ip` or `peer_selector` selects the remote end, and `node` or `node_selector` the local end (all nodes if both
+    are None). `authenticated` is true if a TCP MD5 password is configured (RFC 2385).
     """
 
     region: str
@@ -61,7 +60,7 @@ class Peering:
 
 @dataclass(frozen=True)
 class DnsForward:
-    """Where a cluster's DNS sends questions about a zone (CoreDNS `forward`); files are left out."""
+    """A CoreDNS `forward` directive. `targets` are (address, port) pairs; resolv.conf paths are omitted."""
 
     region: str
     zone: str
@@ -70,7 +69,7 @@ class DnsForward:
 
 @dataclass(frozen=True)
 class MeshConfiguration:
-    """What the clusters were told about each other."""
+    """The cross-cluster configuration of all clusters."""
 
     identities: tuple[ClusterIdentity, ...]
     node_overrides: tuple[NodeOverride, ...] = ()

@@ -1,4 +1,4 @@
-"""FIB, tunnel endpoints, address sets of the packet filter."""
+"""Facts about each node's data plane: FIB, network devices and IP sets."""
 
 from __future__ import annotations
 
@@ -8,20 +8,19 @@ from ipaddress import IPv4Address, IPv4Network
 from analysis.facts.gap import Gap
 
 FROM_CILIUM_MAPS = "cilium"
-"""The protocol of routes that are in Cilium's maps, and not in the kernel's table."""
+"""`FibRoute.protocol` of entries that come from Cilium's BPF maps instead of the kernel routing table."""
 
 
 @dataclass(frozen=True)
 class FibRoute:
-    """A route as the kernel (or the CNI's tunnel map) forwards by it.
+    """A route in the kernel FIB or the CNI's tunnel map.
 
     Attributes:
         kind: "unicast", "blackhole", "unreachable", "prohibit", "local" or "throw".
-        protocol: who installed it ("bird", "kernel", "boot", "static", "80", ...).
-        gateways: next hops with their devices; several for ECMP, none for a route that ends on a device.
-        tunnel_endpoints: underlay addresses that packets by this route really go to, one per gateway, found by
-            following the gateway through the neighbour and forwarding tables of a VXLAN device, or the gateway
-            itself on an IPIP device; None in a place where it cannot be told; empty for routes without tunnel.
+        protocol: the route's origin as in `ip route` ("bird", "kernel", "boot", "static", "80", ...).
+        gateways: (next hop, device) pairs, several for ECMP. The next hop is None for a directly connected route.
+        tunnel_endpoints: the outer destination for each gateway: the gateway itself for IPIP, the VTEP from the
+            neighbor table and FDB for VXLAN, None if unresolved. Empty if the route uses no tunnel.
     """
 
     region: str
@@ -37,7 +36,7 @@ class FibRoute:
 
 @dataclass(frozen=True)
 class Link:
-    """A network device of a node. `kind` is the kernel's ("vxlan", "ipip", "veth", "" for physical)."""
+    """A node's network device. `kind` is the netlink link kind ("vxlan", "ipip", "veth"; "" if physical)."""
 
     region: str
     node: str
@@ -52,7 +51,7 @@ class Link:
 
 @dataclass(frozen=True)
 class FilterSet:
-    """A named address set of the node's packet filter (Felix ipset or nftables set), as it is in the kernel."""
+    """An ipset or nftables set that Felix has programmed on a node."""
 
     region: str
     node: str
@@ -62,7 +61,7 @@ class FilterSet:
 
 @dataclass(frozen=True)
 class Forwarding:
-    """FIB, devices and address sets of every node."""
+    """The FIBs, network devices and IP sets of all nodes."""
 
     routes: tuple[FibRoute, ...]
     links: tuple[Link, ...]

@@ -1,4 +1,4 @@
-"""What the Kubernetes API lists."""
+"""Facts from the Kubernetes API: nodes, pods and Services."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ class Node:
     Attributes:
         internal_ip: its first IPv4 InternalIP.
         conditions: (type, status) pairs.
-        cpu: what pods may have of it, in thousandths of a processor; None when it does not tell.
-        memory: likewise, in bytes.
-        external_ip: its first IPv4 ExternalIP: what the internet knows it by, where somebody told the cluster.
-        takes_pods: pods without special leave may be put on it: it is not cordoned, and no taint keeps them off.
+        cpu: allocatable CPU in millicores; None if not reported.
+        memory: allocatable memory in bytes; None if not reported.
+        external_ip: its first IPv4 ExternalIP.
+        schedulable: the node is not cordoned and has no NoSchedule or NoExecute taint.
     """
 
     region: str
@@ -34,18 +34,18 @@ class Node:
     takes_pods: bool = True
 
     def label(self, key: str) -> str | None:
-        """The value of that label, or None."""
+        """Return the value of a label, or None."""
         return dict(self.labels).get(key)
 
 
 @dataclass(frozen=True)
 class Pod:
-    """A pod that is not finished.
+    """A Kubernetes pod.
 
     Attributes:
-        created: the API's RFC 3339 text.
-        host_ports: the node's ports that it occupies.
-        cpu: what its containers ask for together, in thousandths of a processor; `memory` likewise, in bytes.
+        created: `creationTimestamp` (RFC 3339).
+        cpu: the effective CPU request in millicores.
+        memory: the effective memory request in bytes.
     """
 
     region: str
@@ -66,13 +66,12 @@ class Pod:
 
 @dataclass(frozen=True)
 class Service:
-    """A Service.
+    """A Kubernetes Service.
 
     Attributes:
-        cluster_ip: None for headless ones.
-        ports: open at its own address, and at its load balancer's.
-        node_ports: open on every node.
-        balancers: addresses of its load balancer, looked up only where no port of nodes leads to the Service.
+        cluster_ip: None if headless or IPv6-only.
+        kind: `spec.type`.
+        balancers: load balancer addresses, resolved only if the Service has no NodePort.
     """
 
     region: str
@@ -87,7 +86,7 @@ class Service:
 
 @dataclass(frozen=True)
 class Inventory:
-    """What the API servers of all regions list. `leftover_pods` are probe pods of earlier runs."""
+    """The objects of all clusters. `pods` excludes terminated pods; `leftover_pods` are probe pods of earlier runs."""
 
     nodes: tuple[Node, ...]
     pods: tuple[Pod, ...]

@@ -1,4 +1,4 @@
-"""Sessions and RIB."""
+"""Facts from each node's BGP daemon: sessions and the RIB."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from analysis.facts.gap import Gap
 
 @dataclass(frozen=True)
 class Session:
-    """One end of a BGP session, as the node's routing daemon shows it.
+    """One end of a BGP session.
 
     Attributes:
-        state: the daemon's word ("Established", "Active", "Idle", ...; "Down" when administratively down).
-        error: the last error text, "" when none. An established session may carry an old one.
-        reflector_client: True when this end treats the peer as its route reflector client.
-        imported: routes accepted from the peer; None when the daemon does not say.
-        recovering: the daemon was started anew and waits until its peers have told all their routes. Meanwhile the
-            kernel keeps those that the daemon before had.
+        state: the FSM state (RFC 4271, section 8), or "Down" if administratively disabled.
+        error: the last error, or "". An Established session can retain an earlier error.
+        reflector_client: the peer is a route reflector client of this node.
+        imported: the number of routes accepted from the peer; None if not reported.
+        hold_time: the negotiated hold time in seconds.
+        recovering: graceful restart recovery is in progress (RFC 4724), so the FIB can hold stale routes.
     """
 
     region: str
@@ -37,20 +37,20 @@ class Session:
 
     @property
     def established(self) -> bool:
-        """True when the session is up and routes flow."""
+        """Whether the session is in the Established state."""
         return self.state == "Established"
 
 
 @dataclass(frozen=True)
 class RibRoute:
-    """A route as the routing daemon holds it.
+    """A route in a node's RIB.
 
     Attributes:
-        protocol: name of the daemon's protocol that learned it ("Node_10_1_1_10", "static1", "kernel1").
+        protocol: the BIRD protocol instance that learned it ("Node_10_1_1_10", "static1", "kernel1").
         kind: "unicast", "blackhole", "unreachable", "prohibit" or "multipath".
-        best: it is the one in use for its prefix.
-        from_bgp: it was learned by BGP; `as_path` and `next_hop` are then the BGP attributes.
-        as_path: nearest AS first; empty for routes of the own AS.
+        best: the route is the best path for its prefix.
+        from_bgp: the route was learned over BGP, and `as_path` and `next_hop` are its path attributes.
+        as_path: neighbor AS first, origin last; empty for routes from the local AS.
     """
 
     region: str
@@ -69,7 +69,7 @@ class RibRoute:
 
 @dataclass(frozen=True)
 class Routing:
-    """Sessions and RIB of every node."""
+    """The BGP sessions and RIBs of all nodes."""
 
     sessions: tuple[Session, ...]
     routes: tuple[RibRoute, ...]

@@ -1,9 +1,7 @@
-"""What BIRD's client prints, as data: `show protocols all` and `show route all` of BIRD 1.6, 2 and 3.
+"""Parse the output of `birdcl show protocols all` and `show route all` for BIRD 1.6, 2 and 3.
 
-Calico ships a fork of BIRD 1.6, others run 2 or 3. The three differ in widths, in the order of the detail lines, in
-the names of route attributes and in where the next hop stands; all are read by the same code, because it splits on
-white space and takes details by name. Detail lines that nobody asks for are passed over. A line that has no known
-form, or a detail without which nothing can be judged, raises `BirdParseError`: a guess is worse than no answer.
+Calico ships a fork of BIRD 1.6. The versions differ in column widths, line order, attribute names and the position of
+the next hop, so the parser splits on whitespace and looks up details by name. Unused details are ignored.
 """
 
 from __future__ import annotations
@@ -17,7 +15,7 @@ from analysis.facts import RibRoute, Session
 
 
 class BirdParseError(ValueError):
-    """Output that is not what BIRD prints. `line` is the raw line at fault, or "" when a line is missing."""
+    """Unrecognized birdcl output. `line` is the offending line, or "" if a required line is missing."""
 
     def __init__(self, message: str, line: str = "") -> None:
         super().__init__(f"{message}: {line!r}" if line else message)
@@ -26,16 +24,13 @@ class BirdParseError(ValueError):
 
 @dataclass(frozen=True)
 class BgpStatus:
-    """The BGP part of a protocol's details.
+    """The details of a BGP protocol instance. See `analysis.facts.routing` for the other fields.
 
     Attributes:
-        state: BIRD's word for the session ("Established", "Active", "Down", ...).
-        peer_address: None for a session that waits for any peer of a range.
+        peer_address: None for a dynamic neighbor range.
         local_as: None in BIRD 1.6, which does not print it.
-        error: the last error with its class ("Received: Bad peer AS"), "" when there was none.
-        reflector_client: this end reflects routes to the peer.
-        hold_time: the hold time agreed on, in seconds; None while the session is down.
-        recovering: the daemon was started anew, and waits until its peers have told all their routes.
+        error: the last error with its class ("Received: Bad peer AS"), or "".
+        hold_time: the negotiated hold time in seconds; None while the session is down.
     """
 
     state: str
@@ -52,7 +47,7 @@ class BgpStatus:
 
 @dataclass(frozen=True)
 class ProtocolStatus:
-    """One protocol instance: its row, and for BGP its details.
+    """A BIRD protocol instance.
 
     Attributes:
         kind: "BGP", "Kernel", "Static", "Direct", "Device", ...
@@ -65,7 +60,7 @@ class ProtocolStatus:
     bgp: BgpStatus | None = None
 
     def session(self, region: str, node: str) -> Session | None:
-        """This protocol as a session of that node; None when it is not BGP over IPv4."""
+        """Convert to a session fact; None unless the protocol is BGP over IPv4."""
         if self.bgp is None or isinstance(self.bgp.peer_address, IPv6Address):
             return None
         return Session(
@@ -87,14 +82,14 @@ class ProtocolStatus:
 
 @dataclass(frozen=True)
 class BirdRoute:
-    """One route of BIRD's table.
+    """A route in a BIRD routing table.
 
     Attributes:
         kind: "unicast", "multipath", "blackhole", "unreachable" or "prohibit".
-        learned_from: the peer that sent it, where BIRD says so.
-        gateways: resolved next hops with their devices; not the BGP next hop where that was found recursively.
-        next_hop: the BGP next hop; known only from `show route all`.
-        as_path: nearest AS first; known only from `show route all`.
+        learned_from: the advertising peer, if known.
+        gateways: (next hop, device) pairs after recursive resolution.
+        next_hop: the BGP NEXT_HOP; printed only by `show route all`.
+        as_path: neighbor AS first; printed only by `show route all`.
     """
 
     prefix: IPv4Network
@@ -108,7 +103,7 @@ class BirdRoute:
     as_path: tuple[int, ...] = ()
 
     def rib_route(self, region: str, node: str) -> RibRoute:
-        """This route as one of that node's routing daemon."""
+        """Convert to a RIB fact, keeping only the first gateway."""
         gateway, device = self.gateways[0] if self.gateways else (None, None)
         return RibRoute(
             region=region,
@@ -141,11 +136,11 @@ _PATH_WORDS = {"blackhole": "blackhole", "unreachable": "unreachable", "prohibit
 
 
 def parse_protocols(text: str) -> tuple[ProtocolStatus, ...]:
-    """Read `birdcl show protocols all`, or `show protocols all NAME`.
+    """Parse `birdcl show protocols all [NAME]`.
 
     Raises:
-        BirdParseError: there is no banner, a line has no known form, or a BGP protocol lacks its state, its peer's
-            address or its peer's AS.
+        BirdParseError: the banner is missing, a line is unrecognized, or a BGP protocol lacks its state, neighbor
+            address or neighbor AS.
     """
     rows: list[tuple[re.Match[str], list[str]]] = []
     for line in _body(text):
@@ -156,18 +151,16 @@ def parse_protocols(text: str) -> tuple[ProtocolStatus, ...]:
         elif not line.lower().startswith("name "):
             row = _ROW.match(line)
             if not row:
-                raise BirdParseError("not a line of `show protocols`", line)
+                raise BirdParseError("unrecognized line in `show protocols`", line)
             rows.append((row, []))
     return tuple(_protocol(row, details) for row, details in rows)
 
 
 def parse_routes(text: str) -> tuple[BirdRoute, ...]:
-    """Read `birdcl show route all`; `show route` too, with the BGP next hop and AS path unknown.
-
-    Routes of IPv6 tables are passed over.
+    """Parse the IPv4 routes in `birdcl show route [all]`.
 
     Raises:
-        BirdParseError: there is no banner, or a line has no known form.
+        BirdParseError: the banner is missing or a line is unrecognized.
     """
     blocks: list[tuple[str, re.Match[str], list[str]]] = []
     prefix = ""
@@ -181,17 +174,17 @@ def parse_routes(text: str) -> tuple[BirdRoute, ...]:
             continue
         route = _ROUTE.match(line)
         if not route or not (prefix or route["prefix"]):
-            raise BirdParseError("not a line of `show route`", line)
+            raise BirdParseError("unrecognized line in `show route`", line)
         prefix = route["prefix"] or prefix
         blocks.append((prefix, route, [line]))
     return tuple(_route(prefix, route, lines) for prefix, route, lines in blocks if ":" not in prefix)
 
 
 def _body(text: str) -> Iterator[str]:
-    """The lines after the banner, without the empty ones and the remark of a read-only client (`birdcl -r`)."""
+    """Return the non-empty lines after the banner, without the notice that `birdcl -r` adds."""
     lines = [line for line in text.replace("\r", "").split("\n") if line.strip()]
     if not lines or not _BANNER.match(lines[0]):
-        raise BirdParseError("BIRD's client did not greet; it said", lines[0] if lines else "nothing at all")
+        raise BirdParseError("no BIRD banner in the output of birdcl", lines[0] if lines else "(empty)")
     return (line for line in lines[1:] if line != "Access restricted")
 
 
@@ -203,29 +196,29 @@ def _protocol(row: re.Match[str], details: Iterable[str]) -> ProtocolStatus:
 
 def _bgp(name: str, info: str, lines: Iterable[str]) -> BgpStatus:
     details = [(match["key"], (match["value"] or "").strip()) for match in map(_DETAIL.match, lines) if match]
-    first: dict[str, str] = dict(reversed(details))
+    values: dict[str, str] = dict(reversed(details))
 
-    def needed(key: str) -> str:
-        value = first.get(key, "")
+    def required(key: str) -> str:
+        value = values.get(key, "")
         if not value:
             raise BirdParseError(f"protocol {name} has no line `{key}:`")
         return value
 
-    state = needed("BGP state")
-    any_peer = "Neighbor range" in first
+    state = required("BGP state")
+    dynamic = "Neighbor range" in values
     try:
-        hold_timer = first.get("Hold timer", "").partition("/")[2]
+        hold_timer = values.get("Hold timer", "").partition("/")[2]
         return BgpStatus(
             state=state,
-            peer_address=None if any_peer else ip_address(needed("Neighbor address").partition("%")[0]),
-            peer_as=int(needed("Neighbor AS")),
-            local_as=int(first["Local AS"]) if "Local AS" in first else None,
-            error=first.get("Last error") or _error(info, state),
-            reflector_client="route-reflector" in first.get("Session", "").split(),
+            peer_address=None if dynamic else ip_address(required("Neighbor address").partition("%")[0]),
+            peer_as=int(required("Neighbor AS")),
+            local_as=int(values["Local AS"]) if "Local AS" in values else None,
+            error=values.get("Last error") or _error(info, state),
+            reflector_client="route-reflector" in values.get("Session", "").split(),
             imported=_total(details, "imported"),
             exported=_total(details, "exported"),
             hold_time=float(hold_timer) if hold_timer else None,
-            recovering=bool(first.get("GR recovery")),
+            recovering=bool(values.get("GR recovery")),
         )
     except BirdParseError:
         raise
@@ -234,15 +227,15 @@ def _bgp(name: str, info: str, lines: Iterable[str]) -> BgpStatus:
 
 
 def _error(info: str, state: str) -> str:
-    """The error in a row's info column, after the state; a session that is administratively down prints no state."""
+    """Return the error in the info column. It follows the state, which a disabled session omits."""
     return info.removeprefix(state).strip()
 
 
-def _total(details: Iterable[tuple[str, str]], word: str) -> int | None:
-    """Sum over the channels of the count before `word` in their `Routes:` lines; None when there is no such line."""
-    counts = [re.search(rf"(\d+) {word}\b", value) for key, value in details if key == "Routes"]
-    found = [int(count[1]) for count in counts if count]
-    return sum(found) if found else None
+def _total(details: Iterable[tuple[str, str]], counter: str) -> int | None:
+    """Sum a counter over the `Routes:` lines of all channels; None if there is no such line."""
+    counts = [re.search(rf"(\d+) {counter}\b", value) for key, value in details if key == "Routes"]
+    totals = [int(count[1]) for count in counts if count]
+    return sum(totals) if totals else None
 
 
 def _route(prefix: str, route: re.Match[str], lines: list[str]) -> BirdRoute:
@@ -256,7 +249,7 @@ def _route(prefix: str, route: re.Match[str], lines: list[str]) -> BirdRoute:
         if path.split()[0] in ("via", "dev"):
             gateways.append(_next_hop(path))
         elif path.split()[0] not in {*_PATH_WORDS, "multipath", "recursive"}:
-            raise BirdParseError("not a line of `show route`", first)
+            raise BirdParseError("unrecognized line in `show route`", first)
         for line in rest:
             attribute = _ATTRIBUTE.match(line)
             if attribute:
@@ -266,7 +259,7 @@ def _route(prefix: str, route: re.Match[str], lines: list[str]) -> BirdRoute:
         next_hop = attributes.get("BGP.next_hop") or attributes.get("bgp_next_hop") or ""
         as_path = attributes.get("BGP.as_path") or attributes.get("bgp_path") or ""
         from_bgp = any(key.lower().startswith("bgp") for key in attributes) or bool(_BGP_INFO.search(route["info"]))
-        # BIRD names the sender only where it is not the gateway.
+        # BIRD prints "from" only if the peer differs from the gateway.
         gateway = gateways[0][0] if from_bgp and gateways else None
         return BirdRoute(
             prefix=IPv4Network(prefix),

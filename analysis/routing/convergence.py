@@ -1,4 +1,7 @@
-"""Change over time: did everybody notice in time that something came or went, and did it stay so?"""
+"""Compute convergence times from timestamped samples and compare them with their budgets.
+
+Timestamps are seconds on the runner's monotonic clock.
+"""
 
 from __future__ import annotations
 
@@ -16,17 +19,16 @@ from analysis.facts.findings import gap_findings
 
 @dataclass(frozen=True)
 class Change:
-    """Something that was done to the environment, which observers must come to see.
+    """An addition or removal on which all observers must converge, or an invariant.
 
     Attributes:
-        subject: what came or went; samples name it in the same words.
-        at: when, in seconds of the runner's monotonic clock.
-        appears: it came (observers must see it), or it went (they must not).
-        until: when observing it ended, or the next change of the same subject came.
-        observers: who must come to see it.
-        budget: how long observers may take; none for what has been there before and is to stand all the time.
-        cause: what it would mean if they took longer.
-        layer: where the trouble would sit then, when that is not where the requirement is.
+        subject: the affected object; matches `Sample.subject`.
+        at: the time of the change.
+        appears: true for an addition, false for a removal.
+        until: the end of sampling, or the time of the subject's next change.
+        budget: the allowed convergence time; zero for an invariant.
+        cause: the likely cause of a violation.
+        layer: the layer of that cause, if it differs from the requirement's.
     """
 
     subject: str
@@ -40,20 +42,19 @@ class Change:
 
     @property
     def is_watched(self) -> bool:
-        """Whether it is to stand all the time."""
+        """Whether the subject must be present in every sample."""
         return not self.budget
 
 
 @dataclass(frozen=True)
 class Sample:
-    """What one observer saw of a subject at one moment.
+    """The result of polling one observer for a subject.
 
     Attributes:
-        observer: who looked ("us-east-2-node-3").
-        asked: when the question was sent, in seconds of the runner's monotonic clock.
-        at: when the answer was there.
-        present: whether the subject was seen; None when the instrument failed.
-        detail: what the instrument said.
+        started: the time of the request.
+        at: the time of the response.
+        present: whether the subject was present; None after a probe or API error.
+        detail: the probe result or error message.
     """
 
     observer: str
@@ -66,7 +67,7 @@ class Sample:
 
 @dataclass(frozen=True)
 class History:
-    """What was done and what was seen, in the course of one check; `remarks` tell what was left undone, and why."""
+    """The changes and samples of one check. `remarks` become warnings of the verdict."""
 
     changes: tuple[Change, ...]
     samples: tuple[Sample, ...]
@@ -76,15 +77,14 @@ class History:
 
 @dataclass(frozen=True)
 class Noticed:
-    """One line of a timeline: what was done, and when one observer had come to see it.
+    """The convergence of one observer on one change.
 
     Attributes:
-        at: seconds after the first change of the history.
-        done: what was done ("new pod 192.168.0.5 came").
-        observer: who looked.
-        after: seconds from the change until the observer had noticed for good; None when it never did.
-        budget: seconds that it may take; None for what was watched and should not change.
-        remark: how often the observer was asked, and what it said where it did not agree.
+        at: seconds since the first change.
+        event: the change ("pod 192.168.0.5 added").
+        after: the convergence time in seconds; None if the observer did not converge.
+        budget: the allowed time in seconds; None for an invariant.
+        remark: the number of samples, and the detail of the last mismatch.
     """
 
     at: float
@@ -96,79 +96,76 @@ class Noticed:
 
 
 def timeline(history: History) -> tuple[Noticed, ...]:
-    """What was done when, and who noticed after how long, in the order in which it happened."""
-    seen = _by_observer(history)
-    begin = min((change.at for change in history.changes), default=0.0)
-    lines = []
+    """Return one entry per change and observer, in chronological order."""
+    series = _by_observer(history)
+    start = min((change.at for change in history.changes), default=0.0)
+    entries = []
     for change in sorted(history.changes, key=lambda change: change.at):
-        verb = "stands" if change.is_watched else "came" if change.appears else "went"
+        verb = "monitored" if change.is_watched else "added" if change.appears else "removed"
         for observer in change.observers:
-            told = [sample for sample in _window(seen, observer, change) if sample.present is not None]
-            settled = _settled(told, wanted=change.appears)
-            others = [sample for sample in told if sample.present is not change.appears]
-            remark = f"asked {count(len(told), 'time')}"
-            if others:
-                remark += f", {len(others)} said otherwise" + (f": {others[-1].detail}" if others[-1].detail else "")
-            lines.append(
+            conclusive = [sample for sample in _window(series, observer, change) if sample.present is not None]
+            stable = _settled(conclusive, wanted=change.appears)
+            mismatches = [sample for sample in conclusive if sample.present is not change.appears]
+            remark = count(len(conclusive), "sample")
+            if mismatches:
+                remark += f", {len(mismatches)} mismatched" + (
+                    f": {mismatches[-1].detail}" if mismatches[-1].detail else ""
+                )
+            entries.append(
                 Noticed(
-                    round(change.at - begin, 1),
+                    round(change.at - start, 1),
                     f"{change.subject} {verb}",
                     observer,
-                    None if settled is None else round(settled.at - change.at, 1),
+                    None if stable is None else round(stable.at - change.at, 1),
                     None if change.is_watched else change.budget.total_seconds(),
                     remark,
                 )
             )
-    return tuple(lines)
+    return tuple(entries)
 
 
 def judge_followed(expected: str, history: History) -> Verdict:
-    """Every change was seen by every observer within its budget; what was watched meanwhile stood all the time.
+    """Verify that all observers converged on each change within its budget, and that all invariants held.
 
-    A delay is counted from the change to the answer of the first sample after which no sample says otherwise: never
-    less than it really took. An observer that was last asked before the budget was over, and had not seen it, proves
-    nothing.
-
-    Args:
-        expected: the promise in one sentence.
-        history: changes and samples.
+    The convergence time is an upper bound: it ends with the response to the first of the final run of matching samples.
+    If sampling ended within the budget and before convergence, the result is inconclusive.
     """
-    seen = _by_observer(history)
+    series = _by_observer(history)
     violations: list[Finding] = []
     gaps = gap_findings(history.gaps)
     examined = 0
     for change in history.changes:
-        wrong: defaultdict[str, list[str]] = defaultdict(list)
+        failures: defaultdict[str, list[str]] = defaultdict(list)
         for observer in change.observers:
-            window = _window(seen, observer, change)
-            told = [sample for sample in window if sample.present is not None]
-            observed = _disturbance(change, window) if change.is_watched else _lateness(change, told)
+            window = _window(series, observer, change)
+            conclusive = [sample for sample in window if sample.present is not None]
+            observed = _disturbance(change, window) if change.is_watched else _lateness(change, conclusive)
             if observed is None:
-                telling = [sample for sample in window if sample.present is None] or window
-                reason = telling[-1].detail if telling else ""
+                relevant = [sample for sample in window if sample.present is None] or window
+                reason = relevant[-1].detail if relevant else ""
                 gaps.append(
                     Finding(f"{observer}: {change.subject}", "to be observed", reason or "not observed for long enough")
                 )
                 continue
             examined += 1
             if observed:
-                wrong[observed].append(observer)
-        within = f"{'seen' if change.appears else 'gone'} within {change.budget.total_seconds():g} s"
+                failures[observed].append(observer)
+        deadline = f"{'present' if change.appears else 'absent'} within {change.budget.total_seconds():g} s"
         violations += [
             Finding(
                 f"{change.subject} at {listed(sorted(names))}",
-                "to go on all the time" if change.is_watched else within,
+                "no interruption" if change.is_watched else deadline,
                 observed,
                 change.cause,
                 change.layer,
             )
-            for observed, names in wrong.items()
+            for observed, names in failures.items()
         ]
     return conclude(
         expected=expected,
         examined=examined,
         measured=_nearest_to_budget(history),
-        what="observations of changes",
+        what="sample series",
         violations=violations,
         gaps=gaps,
         warnings=history.remarks,
@@ -176,58 +173,57 @@ def judge_followed(expected: str, history: History) -> Verdict:
 
 
 def _nearest_to_budget(history: History) -> str:
-    """The delay that took the greatest share of its budget; "" where things were only watched."""
-    delays = [(line.after, line.budget) for line in timeline(history) if line.budget and line.after is not None]
+    """Describe the convergence time that used the largest share of its budget; "" if there is none."""
+    delays = [(entry.after, entry.budget) for entry in timeline(history) if entry.budget and entry.after is not None]
     if not delays:
         return ""
     after, budget = max(delays, key=lambda delay: delay[0] / delay[1])
-    return f"nearest to its budget: {after:.1f} s of {budget:g} s"
+    return f"worst convergence time {after:.1f} s, budget {budget:g} s"
 
 
-def _lateness(change: Change, told: Sequence[Sample]) -> str | None:
-    """How late an observer noticed a change; "" when it did in time, None when its samples do not tell."""
+def _lateness(change: Change, conclusive: Sequence[Sample]) -> str | None:
+    """Describe a budget overrun; "" if there was none, None if the samples are inconclusive."""
     budget = change.budget.total_seconds()
-    settled = _settled(told, wanted=change.appears)
-    if settled is not None:
-        delay = settled.at - change.at
-        return f"{'seen' if change.appears else 'gone'} after {delay:.1f} s" if delay > budget else ""
-    if told and told[-1].asked - change.at >= budget:
-        last = told[-1]
+    stable = _settled(conclusive, wanted=change.appears)
+    if stable is not None:
+        delay = stable.at - change.at
+        return f"{'appeared' if change.appears else 'disappeared'} after {delay:.1f} s" if delay > budget else ""
+    if conclusive and conclusive[-1].asked - change.at >= budget:
+        last = conclusive[-1]
         detail = f" ({last.detail})" if last.detail else ""
-        return f"{'not seen' if change.appears else 'still seen'} after {last.asked - change.at:.1f} s{detail}"
+        return f"still {'absent' if change.appears else 'present'} after {last.asked - change.at:.1f} s{detail}"
     return None
 
 
 def _disturbance(change: Change, window: Sequence[Sample]) -> str | None:
-    """How often an observer missed what was to stand; "" when it never did, None when it could not always look."""
-    told = [sample for sample in window if sample.present is not None]
-    missed = [sample for sample in told if not sample.present]
-    if missed:
-        detail = f" ({missed[0].detail})" if missed[0].detail else ""
-        first = f"first after {missed[0].asked - change.at:.1f} s{detail}"
-        return f"failed {len(missed)} times of {len(told)}, {first}"
-    return "" if told and len(told) == len(window) else None
+    """Describe the failures of an invariant; "" if there were none, None if the samples are incomplete."""
+    conclusive = [sample for sample in window if sample.present is not None]
+    failed = [sample for sample in conclusive if not sample.present]
+    if failed:
+        detail = f" ({failed[0].detail})" if failed[0].detail else ""
+        first = f"first after {failed[0].asked - change.at:.1f} s{detail}"
+        return f"{len(failed)}/{len(conclusive)} samples failed, {first}"
+    return "" if conclusive and len(conclusive) == len(window) else None
 
 
 def _by_observer(history: History) -> Mapping[tuple[str, str], list[Sample]]:
-    """What each observer saw of each subject, in the order in which it was asked."""
-    seen: defaultdict[tuple[str, str], list[Sample]] = defaultdict(list)
+    """Group samples by (observer, subject), in request order."""
+    series: defaultdict[tuple[str, str], list[Sample]] = defaultdict(list)
     for sample in sorted(history.samples, key=lambda sample: sample.asked):
-        seen[sample.observer, sample.subject].append(sample)
-    return seen
+        series[sample.observer, sample.subject].append(sample)
+    return series
 
 
-def _window(seen: Mapping[tuple[str, str], list[Sample]], observer: str, change: Change) -> list[Sample]:
-    """The samples of an observer that were begun and ended while the change was watched."""
-    samples = seen.get((observer, change.subject), [])
+def _window(series: Mapping[tuple[str, str], list[Sample]], observer: str, change: Change) -> list[Sample]:
+    samples = series.get((observer, change.subject), [])
     return [sample for sample in samples if change.at <= sample.asked and sample.at <= change.until]
 
 
 def _settled(samples: Sequence[Sample], *, wanted: bool) -> Sample | None:
-    """The first sample from which on all agree with what is wanted; None when the last one does not."""
-    settled = None
+    """Return the first sample of the final run of matching samples; None if the last sample does not match."""
+    stable = None
     for sample in reversed(samples):
         if sample.present is not wanted:
             break
-        settled = sample
-    return settled
+        stable = sample
+    return stable

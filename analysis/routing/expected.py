@@ -1,4 +1,4 @@
-"""What the plan asks of the mesh, worked out for the nodes and blocks that are really there."""
+"""Derive the expected BGP sessions and route destinations from the plan and the observed nodes and IPAM blocks."""
 
 from __future__ import annotations
 
@@ -22,13 +22,7 @@ TUNNEL_ADDRESS_ANNOTATIONS = (
 
 @dataclass(frozen=True)
 class ExpectedSession:
-    """A BGP session that must be up. `peer` is in another cluster exactly when the AS numbers differ.
-
-    Attributes:
-        node: the end that is looked at.
-        peer: the other end.
-        peer_as: the AS number that the plan gives the peer's cluster; None when it gives none.
-    """
+    """A BGP session that must be Established, as seen from `node`. `peer_as` is None if the plan sets no ASN."""
 
     node: Node
     peer: Node
@@ -37,12 +31,12 @@ class ExpectedSession:
 
 @dataclass(frozen=True)
 class RemoteBlock:
-    """A block of another cluster, and where packets for it must be delivered.
+    """An IPAM block of a remote cluster, with its valid next hops.
 
     Attributes:
-        region: the cluster that the block belongs to.
-        owners: names of the nodes that own it: one, unless NET-ADDR-010 is violated.
-        endpoints: the owners' InternalIPs; empty when the inventory does not know them.
+        region: the block's cluster.
+        owners: the names of the owning nodes; several only if NET-ADDR-010 is violated.
+        endpoints: the owners' InternalIPs; empty if they are not in the inventory.
     """
 
     region: str
@@ -52,7 +46,7 @@ class RemoteBlock:
 
 
 def is_reflector(region: RegionPlan, node: Node) -> bool:
-    """Whether the plan makes that node a route reflector: it is named, or carries the label that the plan names."""
+    """Return whether the plan selects the node as a route reflector, by name or by label."""
     if region.route_reflector_nodes:
         return node.name in region.route_reflector_nodes
     key, equals, value = (region.route_reflector_selector or "").partition("=")
@@ -61,13 +55,13 @@ def is_reflector(region: RegionPlan, node: Node) -> bool:
 
 
 def reflectors(plan: Plan, inventory: Inventory, region: str) -> tuple[Node, ...]:
-    """The route reflectors of a cluster."""
+    """Return the route reflectors of a cluster."""
     planned = plan.region(region)
     return tuple(node for node in inventory.nodes if node.region == region and is_reflector(planned, node))
 
 
 def internal_sessions(plan: Plan, inventory: Inventory) -> Iterator[ExpectedSession]:
-    """Every ordinary node with each reflector of its own cluster, seen from the ordinary node.
+    """Yield the iBGP session from each client to each route reflector of its cluster.
 
     Where every node of a cluster is a reflector, they must be fully meshed instead (RFC 4456, section 6).
     """
@@ -79,32 +73,32 @@ def internal_sessions(plan: Plan, inventory: Inventory) -> Iterator[ExpectedSess
 
 
 def remote_blocks(plan: Plan, inventory: Inventory, addressing: Addressing) -> dict[str, list[RemoteBlock]]:
-    """For each region, the owned blocks of all the other clusters.
+    """Map each region to the owned IPAM blocks of all other regions.
 
-    A block outside its own cluster's pod range is no concern of routing, but of the addressing plan.
+    Blocks outside their cluster's pod CIDR are omitted; NET-ADDR-009 reports them.
     """
     addresses = {(node.region, node.name): node.internal_ip for node in inventory.nodes}
-    ranges = {region.name: region.pod_cidr for region in plan.regions}
+    pod_cidrs = {region.name: region.pod_cidr for region in plan.regions}
     owners: defaultdict[tuple[str, IPv4Network], list[str]] = defaultdict(list)
     for block in addressing.blocks:
-        if block.node is not None and block.region in ranges and block.cidr.subnet_of(ranges[block.region]):
+        if block.node is not None and block.region in pod_cidrs and block.cidr.subnet_of(pod_cidrs[block.region]):
             owners[block.region, block.cidr].append(block.node)
     blocks = []
     for (region, cidr), names in owners.items():
-        known = (addresses.get((region, name)) for name in names)
-        blocks.append(RemoteBlock(region, cidr, tuple(sorted(set(names))), frozenset(filter(None, known))))
-    return {planned: [block for block in blocks if block.region != planned] for planned in ranges}
+        endpoints = (addresses.get((region, name)) for name in names)
+        blocks.append(RemoteBlock(region, cidr, tuple(sorted(set(names))), frozenset(filter(None, endpoints))))
+    return {planned: [block for block in blocks if block.region != planned] for planned in pod_cidrs}
 
 
 def natively_routed(plan: Plan, region: RegionPlan) -> tuple[IPv4Network, ...]:
-    """The pod and service CIDRs of a region that the VPCs must route; none unless `cni.kind` is native."""
+    """Return the region's pod and service CIDRs that the VPCs must route; empty unless `cni.kind` is native."""
     if plan.cni is not Cni.NATIVE:
         return ()
     return (region.pod_cidr, region.service_cidr) if plan.services_routed else (region.pod_cidr,)
 
 
 def address_hosts(plan: Plan, inventory: Inventory) -> dict[IPv4Network, set[IPv4Address]]:
-    """For each pod or tunnel address inside its cluster's pod CIDR, as a /32: InternalIPs of the nodes that host it."""
+    """Map each pod or tunnel address in its cluster's pod CIDR, as a /32, to the InternalIPs of its nodes."""
     cidrs = {region.name: region.pod_cidr for region in plan.regions}
     nodes = {(node.region, node.name): node.internal_ip for node in planned_nodes(plan, inventory)}
     used = [(pod.region, pod.node or "", pod.ip) for pod in inventory.pods]
@@ -122,6 +116,6 @@ def address_hosts(plan: Plan, inventory: Inventory) -> dict[IPv4Network, set[IPv
 
 
 def planned_nodes(plan: Plan, inventory: Inventory) -> list[Node]:
-    """The nodes of the plan's regions."""
+    """Return the nodes in the plan's regions."""
     names = {region.name for region in plan.regions}
     return [node for node in inventory.nodes if node.region in names]

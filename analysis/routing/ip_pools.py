@@ -1,11 +1,11 @@
-"""NET-ROUTE, the ranges that a cluster was told of: pools of the other clusters, NAT, and accepted tunnel sources."""
+"""Verify IP pools for remote CIDRs, SNAT exemptions and allowed tunnel sources (NET-ROUTE)."""
 
 from __future__ import annotations
 
 from collections import defaultdict
 from ipaddress import IPv4Network, collapse_addresses
 
-from analysis.core.formatting import NodeKey, file_first, listed, qualified, together, unseen_regions
+from analysis.core.formatting import NodeKey, listed, qualified, together, unseen_regions
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni, Encapsulation, Plan, RegionPlan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
@@ -17,11 +17,11 @@ TUNNEL_SOURCE_SETS = {
     Encapsulation.IPIP: frozenset({"cali40all-hosts-net"}),
     Encapsulation.VXLAN: frozenset({"cali40all-vxlan-net"}),
 }
-"""Felix's sets of hosts from which tunnel packets are accepted, by encapsulation."""
+"""Felix's IP sets of allowed tunnel sources."""
 
 
 def judge_remote_pools(plan: Plan, addressing: Addressing) -> Verdict:
-    """NET-ROUTE-013: every remote pod and service range is a disabled pool without NAT, encapsulated as at home."""
+    """Verify that each remote CIDR has a disabled IPPool with matching encapsulation and no SNAT (NET-ROUTE-013)."""
     violations: list[Finding] = []
     examined = 0
     pools: defaultdict[str, list[Pool]] = defaultdict(list)
@@ -31,83 +31,76 @@ def judge_remote_pools(plan: Plan, addressing: Addressing) -> Verdict:
         local = pools[region.name]
         if not local:
             continue
-        wanted = {
+        remote_cidrs = {
             cidr: (kind, other)
             for other in plan.others(region.name)
             for kind, cidr in (("pod", other.pod_cidr), ("service", other.service_cidr))
             if kind == "pod" or plan.services_routed
         }
-        for cidr, (kind, other) in wanted.items():
+        for cidr, (kind, other) in remote_cidrs.items():
             examined += 1
-            subject = f"{region.name}: pool for {cidr}, the {kind} range of {other.name}"
-            present = [pool for pool in local if pool.cidr == cidr]
-            if not present:
+            subject = f"{region.name}: pool for {cidr}, the {kind} CIDR of {other.name}"
+            matching = [pool for pool in local if pool.cidr == cidr]
+            if not matching:
                 violations.append(
                     Finding(
                         subject,
                         "a disabled pool",
-                        "there is no such pool",
-                        "without it packets to the range leave bare, under the node's address, and routes are filtered",
+                        "IPPool not found",
+                        "routes to the CIDR are filtered, and traffic is masqueraded and unencapsulated",
                     )
                 )
             violations += [
-                Finding(f"{subject} ({pool.name})", wish, seen, cause, layer)
-                for pool in present
-                for layer, wish, seen, cause in _deviations(pool, _encapsulation(plan, other, addressing))
+                Finding(f"{subject} ({pool.name})", expected, observed, cause, layer)
+                for pool in matching
+                for layer, expected, observed, cause in _deviations(pool, _encapsulation(plan, other, addressing))
             ]
         violations += [
             Finding(
                 f"{region.name}: pool {pool.name}, {pool.cidr}",
-                "no disabled pools but those of the other clusters' ranges",
-                "the plan has no such range in another cluster",
-                "routes for it are accepted and exported, and traffic to it is not masqueraded",
+                "disabled pools for remote CIDRs only",
+                "not a planned CIDR of a remote cluster",
+                "routes for the CIDR are imported and exported, and traffic to it is exempt from SNAT",
             )
             for pool in local
-            if pool.disabled and pool.cidr not in wanted and not pool.cidr.subnet_of(region.pod_cidr)
+            if pool.disabled and pool.cidr not in remote_cidrs and not pool.cidr.subnet_of(region.pod_cidr)
         ]
     return conclude(
-        expected="each cluster knows the pod and service ranges of the others as disabled pools without NAT, "
-        "encapsulated as in their own cluster",
+        expected="each remote pod or routed service CIDR has a disabled IPPool with matching encapsulation and no SNAT",
         examined=examined,
-        what="remote ranges",
+        what="IPPools for remote CIDRs",
         violations=violations,
         gaps=gap_findings(addressing.gaps) + _unknown_pools(plan, addressing),
-        remedy=file_first(
-            "regions[].pod_cidr, service_cidr and cni.services_routed", "apply the IPPool objects of the plan"
-        ),
     )
 
 
 def judge_outgoing_nat(plan: Plan, addressing: Addressing) -> Verdict:
-    """NET-ROUTE-014: only pools inside a cluster's own pod range masquerade, and not towards remote pods."""
+    """Verify that only local IP pools have natOutgoing, and that remote pod CIDRs are exempt (NET-ROUTE-014)."""
     if plan.cni is Cni.NATIVE:
         return not_applicable("only local pools have natOutgoing", "cni.kind is native: there are no IP pools")
-    ranges = {region.name: region.pod_cidr for region in plan.regions}
-    pools = [pool for pool in addressing.pools if pool.region in ranges]
+    pod_cidrs = {region.name: region.pod_cidr for region in plan.regions}
+    pools = [pool for pool in addressing.pools if pool.region in pod_cidrs]
     return conclude(
         expected="only a cluster's own pool has natOutgoing, and remote pod CIDRs are exempt from it",
         examined=len(pools),
-        what="pools",
+        what="IP pools",
         violations=[
             Finding(
                 f"{pool.region}: pool {pool.name}, {pool.cidr}",
-                "natOutgoing off, for the range is not the cluster's own",
-                "natOutgoing on",
-                "traffic that enters from the other cluster can leave under a node's address",
+                "natOutgoing: false outside the local pod CIDR",
+                "natOutgoing: true",
+                "traffic from the remote cluster can be masqueraded to a node IP",
             )
             for pool in pools
-            if pool.nat_outgoing and not pool.cidr.subnet_of(ranges[pool.region])
+            if pool.nat_outgoing and not pool.cidr.subnet_of(pod_cidrs[pool.region])
         ]
         + _masqueraded_pod_cidrs(plan, addressing),
         gaps=gap_findings(addressing.gaps) + _unknown_pools(plan, addressing),
-        remedy=file_first(
-            "regions[].pod_cidr", "keep a disabled pool with natOutgoing: false for each remote pod CIDR"
-        ),
     )
 
 
 def _masqueraded_pod_cidrs(plan: Plan, addressing: Addressing) -> list[Finding]:
-    """Remote pod CIDRs that Calico's natOutgoing applies to: it exempts only destinations inside an IPPool."""
+    """Return findings for remote pod CIDRs that are subject to SNAT. Calico exempts only destinations in an IPPool."""
     findings = []
     for region, other in plan.ordered_pairs() if plan.cni is Cni.CALICO_BGP else ():
         pools = [pool for pool in addressing.pools if pool.region == region.name]
@@ -119,142 +112,134 @@ def _masqueraded_pod_cidrs(plan: Plan, addressing: Addressing) -> list[Finding]:
 
 
 def judge_masquerading(plan: Plan, components: Components, matrix: ReachabilityMatrix) -> Verdict:
-    """NET-ROUTE-014: nodes leave the source of packets between pods of different clusters as it is.
-
-    Where packets leave by the tunnel, before the node would rewrite them, only a listener can tell; elsewhere the node
-    must spare the other clusters' pod ranges by name as well.
-    """
-    nodes = {(item.region, item.node): item for item in components.datapaths}
-    seen: set[tuple[NodeKey, str]] = set()
-    rewritten: dict[tuple[NodeKey, tuple[str, str]], None] = {}
+    """Verify that Cilium applies no SNAT to cross-cluster pod traffic (NET-ROUTE-014)."""
+    nodes = {(datapath.region, datapath.node): datapath for datapath in components.datapaths}
+    probed: set[tuple[NodeKey, str]] = set()
+    snat: dict[tuple[NodeKey, tuple[str, str]], None] = {}
     for source, region, address in matrix.senders_seen:
         sender = matrix.endpoints[source]
         key = sender.region, sender.node
-        seen.add((key, region))
+        probed.add((key, region))
         if address != sender.address:
-            rewritten[key, (region, str(address))] = None
+            snat[key, (region, str(address))] = None
     deviations: list[tuple[NodeKey, tuple[str, str, str]]] = []
     gaps = gap_findings([*components.gaps, *matrix.gaps])
     examined = 0
     planned = {region.name for region in plan.regions}
-    for key, item in sorted(nodes.items()):
+    for key, datapath in sorted(nodes.items()):
         for other in plan.others(key[0]) if key[0] in planned else ():
             examined += 1
-            named = any(other.pod_cidr.subnet_of(spared) for spared in item.not_masqueraded)
-            where = f"{other.pod_cidr}, pods of {other.name}"
-            if item.masquerades and item.routing != "tunnel" and not named:
-                spared = listed(item.not_masqueraded) or "nothing"
-                deviations.append((key, (where, f"spares {spared} only", "ipv4-native-routing-cidr is too narrow")))
-            elif (key, other.name) not in seen and not named and item.masquerades is not False:
+            is_exempt = any(other.pod_cidr.subnet_of(exempt) for exempt in datapath.not_masqueraded)
+            target = f"{other.pod_cidr}, pods of {other.name}"
+            # Tunneled packets bypass masquerading, so they need no configured exemption.
+            if datapath.masquerades and datapath.routing != "tunnel" and not is_exempt:
+                exempt = listed(datapath.not_masqueraded) or "none"
+                deviations.append(
+                    (key, (target, f"SNAT exemptions: {exempt}", "ipv4-native-routing-cidr is too narrow"))
+                )
+            elif (key, other.name) not in probed and not is_exempt and datapath.masquerades is not False:
                 gaps.append(
-                    Finding(f"{qualified(key)} -> {other.name}", "the source that a listener sees", "none was told")
+                    Finding(f"{qualified(key)} -> {other.name}", "a source address", "no listener reported one")
                 )
     return conclude(
-        expected="packets from pods to pods of another cluster are not masqueraded",
+        expected="no SNAT applies to cross-cluster pod traffic",
         examined=examined,
-        what="pod ranges, as nodes treat them",
+        what="pairs of a node and a remote pod CIDR",
         violations=[
             *(
-                Finding(f"{listed(sorted(map(qualified, where)))} -> {cidr}", "not to be masqueraded", observed, cause)
-                for where, things in together(deviations)
-                for cidr, observed, cause in things
+                Finding(f"{listed(sorted(map(qualified, affected)))} -> {cidr}", "no SNAT", observed, cause)
+                for affected, details in together(deviations)
+                for cidr, observed, cause in details
             ),
             *(
                 Finding(
-                    f"{listed(sorted(map(qualified, where)))} -> pods of {region}",
-                    "to be seen under the pods' own addresses",
-                    f"seen as {address}",
-                    "the node rewrites the source of packets that should go into the tunnel as they are",
+                    f"{listed(sorted(map(qualified, affected)))} -> pods of {region}",
+                    "the pod IP as source address",
+                    f"SNAT to {address}",
+                    "the node masquerades packets before they enter the tunnel",
                 )
-                for where, things in together(rewritten)
-                for region, address in things
+                for affected, details in together(snat)
+                for region, address in details
             ),
         ],
-        gaps=gaps + unseen_regions(plan, (region for region, _ in nodes), "how its nodes masquerade"),
+        gaps=gaps + unseen_regions(plan, (region for region, _ in nodes), "its masquerading settings"),
     )
 
 
 def judge_tunnel_sources(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, forwarding: Forwarding
 ) -> Verdict:
-    """NET-ROUTE-015: tunnel packets are accepted from the node subnets of the other regions, and from no other.
-
-    Both the setting of every cluster and the IP set of every node are judged. A node whose set cannot be read, as with
-    Calico's eBPF data plane, makes the verdict inconclusive.
-    """
-    promise = "tunnel packets are accepted from the node subnets of the other regions, and from no other"
+    """Verify that Felix accepts tunnel packets from exactly the planned node subnets (NET-ROUTE-015)."""
+    requirement = "tunnel packets are accepted from all remote node subnets and from no unplanned source"
     if plan.encapsulation is Encapsulation.NONE:
-        return not_applicable(promise, "cni.encapsulation is none")
+        return not_applicable(requirement, "cni.encapsulation is none")
     planned = {region.name: region for region in plan.regions}
     violations: list[Finding] = []
-    known = set()
+    observed_regions = set()
     for identity in configuration.identities:
         if identity.region not in planned:
             continue
-        known.add(identity.region)
+        observed_regions.add(identity.region)
         accepted = identity.accepted_tunnel_sources
         subnets = {other.node_cidr: other.name for other in plan.others(identity.region)}
         violations += _source_deviations(
             f"cluster {identity.region}", accepted, subnets, own=planned[identity.region].node_cidr
         )
-    seen: set[NodeKey] = set()
+    observed_nodes: set[NodeKey] = set()
     names = TUNNEL_SOURCE_SETS.get(plan.encapsulation, frozenset())
     by_deviation: defaultdict[tuple[str, str, str | None], list[NodeKey]] = defaultdict(list)
-    for members in forwarding.filter_sets:
-        if members.name not in names or members.region not in planned:
+    for ip_set in forwarding.filter_sets:
+        if ip_set.name not in names or ip_set.region not in planned:
             continue
-        seen.add((members.region, members.node))
-        subnets = {other.node_cidr: other.name for other in plan.others(members.region)}
-        own = planned[members.region].node_cidr
-        for finding in _source_deviations("", members.members, subnets, own=own):
-            by_deviation[finding.expected, finding.observed, finding.cause].append((members.region, members.node))
+        observed_nodes.add((ip_set.region, ip_set.node))
+        subnets = {other.node_cidr: other.name for other in plan.others(ip_set.region)}
+        local_cidr = planned[ip_set.region].node_cidr
+        for finding in _source_deviations("", ip_set.members, subnets, own=local_cidr):
+            by_deviation[finding.expected, finding.observed, finding.cause].append((ip_set.region, ip_set.node))
     violations += [
         Finding(f"the packet filter of {listed(sorted(map(qualified, nodes)))}", expected, observed, cause)
         for (expected, observed, cause), nodes in by_deviation.items()
     ]
     return conclude(
-        expected=promise,
-        examined=len(known) + len(seen),
-        what="lists of tunnel sources",
+        expected=requirement,
+        examined=len(observed_regions) + len(observed_nodes),
+        what="tunnel source lists (Felix settings and node IP sets)",
         violations=violations,
         gaps=[
             *gap_findings([*inventory.gaps, *configuration.gaps]),
-            *unseen_regions(plan, known, "its accepted tunnel sources"),
+            *unseen_regions(plan, observed_regions, "its accepted tunnel sources"),
             *(
                 node_gap(node, f"the IP set {listed(names)}", forwarding.gaps)
                 for node in planned_nodes(plan, inventory)
-                if (node.region, node.name) not in seen
+                if (node.region, node.name) not in observed_nodes
             ),
         ],
-        remedy=file_first(
-            "regions[].node_cidr", "set externalNodesList in FelixConfiguration/default to the remote node subnets"
-        ),
     )
 
 
 def _deviations(pool: Pool, encapsulation: tuple[str, str]) -> list[tuple[Layer, str, str, str]]:
-    """What a pool for a remote range should be, what it is, what comes of it, and in which layer."""
-    found = []
+    """Return (layer, expected, observed, cause) for each incorrect setting of a remote CIDR's pool."""
+    deviations = []
     if not pool.disabled:
-        cause = "the cluster hands out addresses that belong to another one"
-        found.append((Layer.ADDRESSING, "disabled: true", "enabled", cause))
+        cause = "the cluster can allocate addresses that belong to another cluster"
+        deviations.append((Layer.ADDRESSING, "disabled: true", "enabled", cause))
     if pool.nat_outgoing:
-        cause = "traffic from the range can leave under a node's address"
-        found.append((Layer.POLICY, "natOutgoing: false", "natOutgoing: true", cause))
+        cause = "traffic from the CIDR can be masqueraded to a node IP"
+        deviations.append((Layer.POLICY, "natOutgoing: false", "natOutgoing: true", cause))
     if (pool.encapsulation, pool.encapsulation_mode) != encapsulation:
-        found.append(
+        deviations.append(
             (
                 Layer.ENCAPSULATION,
-                "{} {}, as in its own cluster".format(*encapsulation),
+                "{} {}, as in the remote cluster".format(*encapsulation),
                 f"{pool.encapsulation} {pool.encapsulation_mode}",
-                "packets leave in a form that the other cluster or the underlay does not take",
+                "the remote cluster or the underlay drops packets with this encapsulation",
             )
         )
-    return found
+    return deviations
 
 
 def _encapsulation(plan: Plan, region: RegionPlan, addressing: Addressing) -> tuple[str, str]:
-    """Kind and mode of encapsulation of a cluster's own pool; as planned when that pool was not seen."""
+    """Return (encapsulation, mode) of the region's local pool, or the planned values if it was not observed."""
     for pool in addressing.pools:
         if pool.region == region.name and pool.cidr == region.pod_cidr and not pool.disabled:
             return pool.encapsulation, pool.encapsulation_mode
@@ -262,27 +247,27 @@ def _encapsulation(plan: Plan, region: RegionPlan, addressing: Addressing) -> tu
 
 
 def _source_deviations(
-    subject: str, accepted: tuple[IPv4Network, ...], wanted: dict[IPv4Network, str], *, own: IPv4Network
+    subject: str, accepted: tuple[IPv4Network, ...], remote_cidrs: dict[IPv4Network, str], *, own: IPv4Network
 ) -> list[Finding]:
     missing = [
         Finding(
             subject,
-            f"to accept tunnel packets from {subnet}, the nodes of {name}",
-            f"accepts them from {listed(accepted) or 'no foreign host'}",
-            "every packet from that region is dropped on arrival",
+            f"tunnel packets allowed from {subnet}, the node subnet of {name}",
+            f"allowed tunnel sources: {listed(accepted) or 'none'}",
+            f"all tunnel packets from {name} are dropped on ingress",
         )
-        for subnet, name in wanted.items()
+        for subnet, name in remote_cidrs.items()
         if not any(subnet.subnet_of(source) for source in accepted)
     ]
     excess = [
         Finding(
             subject,
-            "to accept tunnel packets from no other hosts",
-            f"accepts them from {source} too",
-            "hosts outside the mesh can put packets into it",
+            "tunnel sources within the planned node subnets",
+            f"unplanned tunnel source {source}",
+            "hosts outside the mesh can inject packets into the pod network",
         )
         for source in accepted
-        if not any(source.subnet_of(subnet) for subnet in (*wanted, own))
+        if not any(source.subnet_of(subnet) for subnet in (*remote_cidrs, own))
     ]
     return missing + excess
 

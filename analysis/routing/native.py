@@ -1,4 +1,4 @@
-"""Judges for `cni.kind: native`, where nodes hand pod traffic to the VPC and the VPC's route tables deliver it."""
+"""Verify node routes and hop counts for `cni.kind: native`, where VPC route tables deliver pod traffic."""
 
 from __future__ import annotations
 
@@ -16,44 +16,40 @@ from analysis.routing.expected import planned_nodes
 
 
 def judge_node_routes(plan: Plan, inventory: Inventory, forwarding: Forwarding, *, services: bool = False) -> Verdict:
-    """NET-ROUTE-008, 011: every node forwards the pod (or service) CIDRs of the other regions.
-
-    The default route counts. NET-UNDR-004 and NET-ROUTE-009 judge the rest of the path.
-    """
+    """Verify that every node routes the remote pod or service CIDRs to a gateway (NET-ROUTE-008, NET-ROUTE-011)."""
     kind = "service" if services else "pod"
     tables = defaultdict(list)
     for route in forwarding.routes:
         tables[route.region, route.node].append(route)
     nodes = planned_nodes(plan, inventory)
-    wanted = [
+    required = [
         ((node.region, node.name), other.service_cidr if services else other.pod_cidr)
         for node in nodes
         if (node.region, node.name) in tables
         for other in plan.others(node.region)
     ]
-    problems = ((node, (cidr, problem)) for node, cidr in wanted for problem in _not_forwarded(tables[node], cidr))
+    problems = ((node, (cidr, problem)) for node, cidr in required for problem in _not_forwarded(tables[node], cidr))
     return conclude(
         expected=f"every node has a route to the {kind} CIDRs of the other regions",
-        examined=len(wanted),
+        examined=len(required),
         what=f"routes to remote {kind} CIDRs",
         violations=[
-            Finding(f"{name_nodes(where, inventory)} -> {cidr}", "a route to a gateway", problem)
-            for where, found in together(problems)
-            for cidr, problem in found
+            Finding(f"{name_nodes(affected, inventory)} -> {cidr}", "a route to a gateway", problem)
+            for affected, details in together(problems)
+            for cidr, problem in details
         ],
         gaps=[
             *gap_findings(inventory.gaps),
             *unseen_regions(plan, (node.region for node in nodes), "nodes"),
             *(node_gap(node, "routes", forwarding.gaps) for node in nodes if (node.region, node.name) not in tables),
         ],
-        remedy="inspect `ip route show table all` on these nodes",
     )
 
 
 def _not_forwarded(routes: list[FibRoute], cidr: IPv4Network) -> Iterator[str]:
     """Describe the routes that keep all or part of `cidr` from reaching a gateway."""
     best = {route.prefix: route for route in sorted(routes, key=lambda route: -(route.metric or 0))}
-    covering = max((prefix for prefix in best if cidr.subnet_of(prefix)), key=lambda each: each.prefixlen, default=None)
+    covering = max((prefix for prefix in best if cidr.subnet_of(prefix)), key=lambda net: net.prefixlen, default=None)
     if covering is None:
         yield "no route"
     for prefix, route in best.items():
@@ -63,7 +59,7 @@ def _not_forwarded(routes: list[FibRoute], cidr: IPv4Network) -> Iterator[str]:
 
 
 def judge_hop_count(matrix: ReachabilityMatrix, underlay: Underlay) -> Verdict:
-    """NET-POD-007: between pods of two regions there are their two nodes and the routers between nodes, no more."""
+    """Verify that cross-region pod traffic crosses only its two nodes and the underlay routers (NET-POD-007)."""
     expected: defaultdict[frozenset[str], set[int]] = defaultdict(set)
     for trace in underlay.traces:
         if trace.reached:
@@ -73,11 +69,11 @@ def judge_hop_count(matrix: ReachabilityMatrix, underlay: Underlay) -> Verdict:
     for source, target, ttl in zip(echoes.source, echoes.target, echoes.ttl, strict=True):
         pair = frozenset((matrix.endpoints[source].region, matrix.endpoints[target].region))
         observed[pair] |= {ttl} if ttl is not None else set()
-    known = [pair for pair in observed if observed[pair] and expected[pair]]
+    measured = [pair for pair in observed if observed[pair] and expected[pair]]
     return conclude(
         expected="pod traffic between regions takes as many hops as node traffic, plus the two nodes",
-        examined=len(known),
-        what="pairs of regions",
+        examined=len(measured),
+        what="region pairs",
         violations=[
             Finding(
                 f"pods of {listed(sorted(pair))}",
@@ -85,7 +81,7 @@ def judge_hop_count(matrix: ReachabilityMatrix, underlay: Underlay) -> Verdict:
                 f"TTL {min(observed[pair])}",
                 "a VPC route sends the pod CIDR through a gateway or another node",
             )
-            for pair in known
+            for pair in measured
             if min(observed[pair]) < min(expected[pair])
         ],
         gaps=[
@@ -93,7 +89,7 @@ def judge_hop_count(matrix: ReachabilityMatrix, underlay: Underlay) -> Verdict:
             *(
                 Finding(listed(sorted(pair)), "an echo between pods and a traceroute between nodes", "no reply")
                 for pair in observed
-                if pair not in known
+                if pair not in measured
             ),
         ],
     )

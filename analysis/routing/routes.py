@@ -1,4 +1,4 @@
-"""NET-ROUTE, the data plane: which node holds which prefix, by which next hop, on which device, and what not."""
+"""Verify the cross-cluster routes in each node's RIB and FIB: prefixes, next hops, devices and AS paths (NET-ROUTE)."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ from analysis.routing.expected import RemoteBlock, address_hosts, is_reflector, 
 from analysis.routing.native import judge_node_routes
 
 BGP_PROTOCOLS = frozenset({"bird", "12", "bgp"})
-"""What `ip route` calls a route that the BGP daemon installed; 12 where iproute2 does not know the name."""
+"""The kernel route protocols of BGP daemons. 12 is RTPROT_BIRD."""
 
 KERNEL_PROTOCOL = "kernel"
-"""What the names of BIRD's protocols begin with that exchange routes with the kernel."""
+"""The name prefix of BIRD's kernel protocol instances."""
 
 DEFAULT_ROUTE = IPv4Network("0.0.0.0/0")
 
@@ -31,39 +31,33 @@ DEFAULT_ROUTE = IPv4Network("0.0.0.0/0")
 def judge_remote_routes(
     plan: Plan, inventory: Inventory, addressing: Addressing, forwarding: Forwarding, routing: Routing
 ) -> Verdict:
-    """NET-ROUTE-008: every node can forward to every block of the other clusters, and to all of it."""
+    """Verify that every node has a unicast route for all addresses of every remote IPAM block (NET-ROUTE-008)."""
     if plan.cni is Cni.NATIVE:
         return judge_node_routes(plan, inventory, forwarding)
     fib = _Fib(plan, inventory, addressing, forwarding, routing)
     deviations = []
-    for node, block, covering, parts in fib.block_routes():
+    for node, block, covering, more_specific in fib.block_routes():
         if covering is None:
             deviations.append((node, (block, "no route")))
             continue
-        dead = [route for route in (covering, *parts) if route.kind != "unicast"]
-        if dead:
-            deviations.append((node, (block, _article(dead[0]))))
+        discarding = [route for route in (covering, *more_specific) if route.kind != "unicast"]
+        if discarding:
+            deviations.append((node, (block, _article(discarding[0]))))
     return conclude(
-        expected="every node has a route to every block of the other clusters",
+        expected="every node has a route to every remote IPAM block",
         examined=fib.pairs,
         what="routes from a node to a remote block",
-        violations=fib.findings(deviations, "a route that forwards", fib.why_missing, fib.lacking),
+        violations=fib.findings(deviations, "a unicast route", fib.why_missing, fib.lacking),
         gaps=fib.gaps,
-        remedy="follow the route: the owner's routing agent, what lies between the clusters (route reflectors, or the "
-        "owner's mesh store), this node's agent, this node's kernel",
     )
 
 
 def judge_next_hops(
     plan: Plan, inventory: Inventory, addressing: Addressing, forwarding: Forwarding, routing: Routing
 ) -> Verdict:
-    """NET-ROUTE-009: a route to a remote block, or to a part of it, delivers at the node that owns the block.
-
-    A host route delivers at the node that hosts the address, which Calico IPAM may have borrowed from another node's
-    block. Any other route into a block that no node owns is stale, and a violation too.
-    """
+    """Verify that remote pod routes point to the node that owns the block or hosts the address (NET-ROUTE-009)."""
     if plan.cni is Cni.NATIVE:
-        return not_applicable("nodes route remote blocks to their owners", "cni.kind is native: the VPC does that")
+        return not_applicable("nodes route remote blocks to their owners", "cni.kind is native: the VPC routes them")
     fib = _Fib(plan, inventory, addressing, forwarding, routing)
     deviations: list[_Deviation] = []
     unknown: list[tuple[NodeKey, RemoteBlock]] = []
@@ -71,31 +65,30 @@ def judge_next_hops(
     for node, block, route in fib.forwarding_routes():
         examined += 1
         endpoints = fib.next_hops(route)
+        # Calico IPAM can borrow an address from another node's block.
         allowed = fib.address_hosts.get(route.prefix) or block.endpoints
-        wrong = [address for address in endpoints if address is not None and address not in allowed]
-        if wrong and (block.endpoints or any(address not in fib.hosts for address in wrong)):
-            whole = route.prefix.prefixlen <= block.cidr.prefixlen
-            part = "" if whole else f"its part {route.prefix} "
-            deviations.append((node, (block, f"{part}leads to {listed(map(fib.name_host, wrong))}")))
+        unexpected = [address for address in endpoints if address is not None and address not in allowed]
+        if unexpected and (block.endpoints or any(address not in fib.hosts for address in unexpected)):
+            covers_block = route.prefix.prefixlen <= block.cidr.prefixlen
+            qualifier = "" if covers_block else f"more specific route {route.prefix} has "
+            deviations.append((node, (block, f"{qualifier}next hop {listed(map(fib.name_host, unexpected))}")))
         elif not block.endpoints or (None in endpoints and route.prefix.prefixlen <= block.cidr.prefixlen):
             unknown.append((node, block))
-    stale = [(node, (block, f"leads to {listed(map(fib.name_host, ends))}")) for node, block, ends in fib.stale()]
+    stale = [(node, (block, f"next hop {listed(map(fib.name_host, hops))}")) for node, block, hops in fib.stale()]
     return conclude(
         expected="the next hop of every remote block is the node that owns it",
         examined=examined,
         what="routes to remote blocks",
         violations=[
-            *fib.findings(deviations, "to lead to the owner of the block", fib.why_elsewhere, fib.misled),
-            *fib.findings(
-                stale, "no route, for no node owns this block", lambda *_: "the route outlived its block", fib.misled
-            ),
+            *fib.findings(deviations, "the block's owner as next hop", fib.why_elsewhere, fib.misled),
+            *fib.findings(stale, "no route to an unallocated block", lambda *_: "the route is stale", fib.misled),
         ],
         gaps=[
             *fib.gaps,
             *(
                 Finding(
                     f"{name_nodes(nodes, inventory)} -> {fib.name_blocks(blocks)}",
-                    "the route's far end to be observed",
+                    "the next hop to be observed",
                     "the tunnel endpoint, the BGP next hop or the owner of the block is unknown",
                 )
                 for nodes, blocks in together(unknown)
@@ -106,10 +99,10 @@ def judge_next_hops(
 
 
 def judge_tunnel_devices(plan: Plan, inventory: Inventory, addressing: Addressing, forwarding: Forwarding) -> Verdict:
-    """NET-ROUTE-010: routes to remote blocks leave through a device of the planned encapsulation."""
-    expected = f"routes to remote blocks leave through a {plan.encapsulation.value} device"
+    """Verify that routes to remote IPAM blocks use a tunnel device of the planned type (NET-ROUTE-010)."""
+    expected = f"routes to remote blocks use a device of type {plan.encapsulation.value}"
     if plan.encapsulation is Encapsulation.NONE:
-        return not_applicable(expected, "the plan asks for no encapsulation")
+        return not_applicable(expected, "cni.encapsulation is none")
     kinds = {(link.region, link.node, link.name): link.kind for link in forwarding.links}
     fib = _Fib(plan, inventory, addressing, forwarding, Routing((), ()))
     deviations: list[_Deviation] = []
@@ -122,22 +115,20 @@ def judge_tunnel_devices(plan: Plan, inventory: Inventory, addressing: Addressin
             if kind is None:
                 unknown[(*node, device)] = None
             elif kind != plan.encapsulation.value:
-                deviations.append((node, (block, f"leaves by {device}, which is {kind or 'no tunnel'}")))
+                deviations.append((node, (block, f"output device {device} ({kind or 'not a tunnel'})")))
     return conclude(
         expected=expected,
         examined=examined,
         what="routes to remote blocks",
         violations=fib.findings(
             deviations,
-            f"to leave by a {plan.encapsulation.value} device",
-            lambda *_: "this cluster was not told to encapsulate packets for the block",
+            f"an output device of type {plan.encapsulation.value}",
+            lambda *_: "the source cluster is not configured to use this encapsulation for the block",
         ),
         gaps=[
             *fib.gaps,
             *(
-                Finding(
-                    f"device {device} of {qualified((region, node))}", "its kind to be observed", "it is not listed"
-                )
+                Finding(f"device {device} of {qualified((region, node))}", "a known type", "not in the device list")
                 for region, node, device in unknown
             ),
         ],
@@ -147,21 +138,18 @@ def judge_tunnel_devices(plan: Plan, inventory: Inventory, addressing: Addressin
 def judge_service_routes(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, forwarding: Forwarding, routing: Routing
 ) -> Verdict:
-    """NET-ROUTE-011: every node has a route to the service range of each other cluster, where these are routed.
-
-    Where they are not, no cluster advertises its own, and no node has a route into another's.
-    """
+    """Verify that nodes have routes to remote service CIDRs if and only if services are routed (NET-ROUTE-011)."""
     if not plan.services_routed:
         return _judge_no_service_routes(plan, inventory, configuration, forwarding)
     if plan.cni is Cni.NATIVE:
         return judge_node_routes(plan, inventory, forwarding, services=True)
-    expected = "every cluster advertises its service range, and every node of the other clusters has a route into it"
+    expected = "every cluster advertises its service CIDR, and every remote node has a route to it"
     advertised = {identity.region: identity.advertised_service_cidrs for identity in configuration.identities}
     violations = [
         Finding(
             f"cluster {region.name}",
             f"to advertise {region.service_cidr}",
-            f"advertises {listed(advertised[region.name]) or 'no service range'}",
+            f"advertises {listed(advertised[region.name]) or 'no service CIDR'}",
             layer=Layer.RIB,
         )
         for region in plan.regions
@@ -185,18 +173,20 @@ def judge_service_routes(
             elif route.kind != "unicast":
                 deviations.append((key, (region.name, _article(route))))
             else:
-                ends = fib.next_hops(route)
-                if None in ends:
+                hops = fib.next_hops(route)
+                if None in hops:
                     gaps.append(node_gap(node, f"the next hop of {region.service_cidr}", routing.gaps))
-                astray = [end for end in ends if end and (end not in fib.hosts or fib.hosts[end].region != region.name)]
-                if astray:
-                    deviations.append((key, (region.name, f"leads to {listed(astray)}, outside {region.name}")))
-    for nodes, things in together(deviations):
-        for region_name, problem in things:
+                misrouted = [
+                    hop for hop in hops if hop and (hop not in fib.hosts or fib.hosts[hop].region != region.name)
+                ]
+                if misrouted:
+                    deviations.append((key, (region.name, f"next hop {listed(misrouted)}, outside {region.name}")))
+    for nodes, details in together(deviations):
+        for region_name, problem in details:
             planned = plan.region(region_name)
             violations.append(
                 Finding(
-                    f"{name_nodes(nodes, inventory)} -> {planned.service_cidr}, services of {region_name}",
+                    f"{name_nodes(nodes, inventory)} -> {planned.service_cidr}, service CIDR of {region_name}",
                     f"a route to a node of {region_name}",
                     problem,
                     layer=Layer.RIB if planned.service_cidr not in advertised.get(region_name, ()) else None,
@@ -205,7 +195,7 @@ def judge_service_routes(
     return conclude(
         expected=expected,
         examined=examined,
-        what="routes to remote service ranges",
+        what="routes to remote service CIDRs",
         violations=violations,
         gaps=gaps,
         reference_gaps=gap_findings(inventory.gaps),
@@ -215,10 +205,10 @@ def judge_service_routes(
 def _judge_no_service_routes(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, forwarding: Forwarding
 ) -> Verdict:
-    """A route into a service range is one inside of it, or one around it that leaves by a tunnel."""
-    ranges: defaultdict[IPv4Network, list[str]] = defaultdict(list)
+    """Reject routes inside a remote service CIDR, and less specific routes that cover it and use a tunnel."""
+    cidrs: defaultdict[IPv4Network, list[str]] = defaultdict(list)
     for region in plan.regions:
-        ranges[region.service_cidr].append(region.name)
+        cidrs[region.service_cidr].append(region.name)
     planned = {region.name for region in plan.regions}
     observed = {(route.region, route.node) for route in forwarding.routes if route.protocol != FROM_CILIUM_MAPS}
     nodes = [node for node in inventory.nodes if node.region in planned]
@@ -226,24 +216,29 @@ def _judge_no_service_routes(
     for route in forwarding.routes:
         if route.kind != "unicast" or route.region not in planned or route.prefix == DEFAULT_ROUTE:
             continue
-        for cidr, owners in ranges.items():
+        for cidr, owners in cidrs.items():
             inside = route.prefix.subnet_of(cidr)
-            around = cidr.subnet_of(route.prefix) and any(route.tunnel_endpoints)
-            if (inside or around) and owners != [route.region]:
-                ends = listed(end for end in _endpoints(route) if end is not None)
-                way = f"a route to {ends}" if ends else f"a route by {listed(name for _, name in route.gateways)}"
+            covers = cidr.subnet_of(route.prefix) and any(route.tunnel_endpoints)
+            if (inside or covers) and owners != [route.region]:
+                hops = listed(hop for hop in _endpoints(route) if hop is not None)
+                description = (
+                    f"a route via {hops}" if hops else f"a route on {listed(name for _, name in route.gateways)}"
+                )
                 deviations.append(
-                    ((route.region, route.node), (f"{route.prefix}, in services of {listed(owners)}", way))
+                    (
+                        (route.region, route.node),
+                        (f"{route.prefix}, in the service CIDR of {listed(owners)}", description),
+                    )
                 )
     return conclude(
-        expected="no cluster advertises its service range, and no node has a route into that of another cluster",
+        expected="no cluster advertises its service CIDR, and no node has a route to a remote service CIDR",
         examined=sum((node.region, node.name) in observed for node in nodes),
-        what="nodes",
+        what="node routing tables",
         violations=[
             *(
                 Finding(
                     f"cluster {identity.region}",
-                    "to advertise no service range",
+                    "to advertise no service CIDR",
                     f"advertises {listed(identity.advertised_service_cidrs)}",
                 )
                 for identity in configuration.identities
@@ -251,13 +246,13 @@ def _judge_no_service_routes(
             ),
             *(
                 Finding(
-                    f"{name_nodes(where, inventory)} -> {target}",
-                    "no route: every node serves ClusterIPs itself",
-                    way,
-                    "the route takes packets for a service of the own cluster to another one",
+                    f"{name_nodes(affected, inventory)} -> {target}",
+                    "no route: each node translates ClusterIPs locally",
+                    description,
+                    "the route can divert traffic for a local Service to another cluster",
                 )
-                for where, things in together(deviations)
-                for target, way in things
+                for affected, details in together(deviations)
+                for target, description in details
             ),
         ],
         gaps=[
@@ -268,31 +263,31 @@ def _judge_no_service_routes(
 
 
 def judge_own_services_kept_out(plan: Plan, inventory: Inventory, forwarding: Forwarding) -> Verdict:
-    """NET-ROUTE-012: no node forwards its own cluster's service range by a route that BGP brought."""
-    ranges = {region.name: region.service_cidr for region in plan.regions}
+    """Verify that no node installs a BGP route to its own cluster's service CIDR (NET-ROUTE-012)."""
+    cidrs = {region.name: region.service_cidr for region in plan.regions}
     observed = _tables(forwarding)
     deviations = [
         ((route.region, route.node), (str(route.prefix), route.kind))
         for route in forwarding.routes
         if route.protocol in BGP_PROTOCOLS
-        and route.region in ranges
+        and route.region in cidrs
         and route.prefix != DEFAULT_ROUTE
-        and route.prefix.overlaps(ranges[route.region])
+        and route.prefix.overlaps(cidrs[route.region])
     ]
-    nodes = [node for node in inventory.nodes if node.region in ranges]
+    nodes = [node for node in inventory.nodes if node.region in cidrs]
     return conclude(
-        expected="no node has a route from BGP to the service range of its own cluster",
+        expected="no node has a route from BGP to the service CIDR of its own cluster",
         examined=sum((node.region, node.name) in observed for node in nodes),
-        what="nodes",
+        what="node routing tables",
         violations=[
             Finding(
-                f"{name_nodes(where, inventory)} -> {prefix}",
+                f"{name_nodes(affected, inventory)} -> {prefix}",
                 "no route from BGP",
-                f"a {kind} route of the BGP daemon",
-                "another node's announcement is taken for a way to the services, which every node serves itself",
+                f"{kind} route installed by the BGP daemon",
+                "BIRD exports the local service CIDR to the kernel, although each node translates ClusterIPs locally",
             )
-            for where, things in together(deviations)
-            for prefix, kind in things
+            for affected, details in together(deviations)
+            for prefix, kind in details
         ],
         gaps=[
             *gap_findings(inventory.gaps),
@@ -302,42 +297,38 @@ def judge_own_services_kept_out(plan: Plan, inventory: Inventory, forwarding: Fo
 
 
 def judge_exchanged_prefixes(plan: Plan, inventory: Inventory, addressing: Addressing, routing: Routing) -> Verdict:
-    """NET-ROUTE-016: BGP carries owned blocks and routed service ranges, each from its own cluster, and no more.
-
-    Calico also advertises host routes: for the ClusterIP of a Service with `externalTrafficPolicy: Local`, for a
-    borrowed pod address, and for a tunnel address. They are accepted from the cluster and node that they belong to.
-    """
+    """Verify that BGP carries only planned pod and service prefixes, each from its own AS (NET-ROUTE-016)."""
     prefixes = _PlannedPrefixes(plan, inventory, addressing)
     as_numbers = {region.name: region.as_number for region in plan.regions}
     names = {node.internal_ip: qualified((node.region, node.name)) for node in inventory.nodes}
-    by_hand = _by_hand(routing)
+    redistributed = _by_hand(routing)
     deviations: list[tuple[NodeKey, tuple[IPv4Network, str, str]]] = []
     sources: defaultdict[IPv4Network, set[IPv4Address]] = defaultdict(set)
     learned = [route for route in routing.routes if route.from_bgp and route.region in as_numbers]
     for route in learned:
         origin = route.as_path[-1] if route.as_path else as_numbers[route.region]
-        complaint = prefixes.complaint(route, origin)
-        if complaint:
-            deviations.append(((route.region, route.node), (route.prefix, f"from AS {origin}", complaint)))
+        reason = prefixes.complaint(route, origin)
+        if reason:
+            deviations.append(((route.region, route.node), (route.prefix, f"from AS {origin}", reason)))
             if route.learned_from:
                 sources[route.prefix].add(route.learned_from)
     return conclude(
-        expected="only pod and service prefixes in use are exchanged, each announced by its own cluster",
+        expected="only pod and service prefixes in use are exchanged, each advertised by its own cluster",
         examined=len(learned),
         what="routes learned by BGP",
         violations=[
             Finding(
                 f"{prefix} on {name_nodes(nodes, inventory)}",
-                "not to be exchanged",
-                f"{complaint}; {origin}, learned from "
+                "not advertised",
+                f"{reason}; {origin}, learned from "
                 + (listed(names.get(source, str(source)) for source in sorted(sources[prefix])) or "an unknown peer"),
-                _put_there(by_hand[prefix])
-                if prefix in by_hand
-                else "an export filter is missing, or a node announces what it does not own",
-                Layer.FIB if prefix in by_hand else None,
+                _put_there(redistributed[prefix])
+                if prefix in redistributed
+                else "an export filter is missing, or a node advertises a prefix that it does not own",
+                Layer.FIB if prefix in redistributed else None,
             )
-            for nodes, things in together(deviations)
-            for prefix, origin, complaint in sorted(things)
+            for nodes, details in together(deviations)
+            for prefix, origin, reason in sorted(details)
         ],
         gaps=_unread_ribs(inventory, routing),
         reference_gaps=gap_findings([*inventory.gaps, *addressing.gaps]),
@@ -345,10 +336,7 @@ def judge_exchanged_prefixes(plan: Plan, inventory: Inventory, addressing: Addre
 
 
 def judge_direct_paths(plan: Plan, inventory: Inventory, addressing: Addressing, routing: Routing) -> Verdict:
-    """NET-ROUTE-018: between clusters whose reflectors are in session, the best path crosses no third cluster.
-
-    Clusters whose direct session is down are left out: a detour is then what one wishes for (NET-ROUTE-006 tells).
-    """
+    """Verify that best paths between directly peered clusters have no transit AS (NET-ROUTE-018)."""
     regions = {node.internal_ip: node.region for node in inventory.nodes if node.internal_ip is not None}
     direct = {
         (session.region, regions[session.peer_address])
@@ -360,7 +348,7 @@ def judge_direct_paths(plan: Plan, inventory: Inventory, addressing: Addressing,
         (block.cidr, block.region) for blocks in remote_blocks(plan, inventory, addressing).values() for block in blocks
     )
     services = {region.service_cidr: region.name for region in plan.regions}
-    by_hand = _by_hand(routing)
+    redistributed = _by_hand(routing)
     deviations: list[tuple[NodeKey, tuple[str, tuple[int, ...], IPv4Network]]] = []
     examined = 0
     for route in routing.routes:
@@ -373,17 +361,17 @@ def judge_direct_paths(plan: Plan, inventory: Inventory, addressing: Addressing,
         if len(route.as_path) != 1:
             deviations.append(((route.region, route.node), (owner, route.as_path, route.prefix)))
     violations = []
-    for nodes, things in together(deviations):
+    for nodes, details in together(deviations):
         by_path: defaultdict[tuple[str, tuple[int, ...]], list[IPv4Network]] = defaultdict(list)
-        for owner, path, prefix in things:
+        for owner, path, prefix in details:
             by_path[owner, path].append(prefix)
         violations += [
             Finding(
                 f"{name_nodes(nodes, inventory)} -> {listed(sorted(prefixes))}, {owner}",
                 "an AS path of length 1",
                 f"AS path {' '.join(map(str, path)) or 'empty'}",
-                "the direct route is filtered or worse than the detour, although the session is up",
-                Layer.FIB if by_hand.keys() >= set(prefixes) else None,
+                "the direct session is Established, but its route is filtered or less preferred than the transit path",
+                Layer.FIB if redistributed.keys() >= set(prefixes) else None,
             )
             for (owner, path), prefixes in by_path.items()
         ]
@@ -397,17 +385,17 @@ def judge_direct_paths(plan: Plan, inventory: Inventory, addressing: Addressing,
 
 
 _Deviation = tuple[NodeKey, tuple[RemoteBlock, str]]
-"""A node, the block that it forwards to in a wrong way, and what is wrong."""
+"""(node, (remote block, description of the deviation))."""
 
 _Explain = Callable[[frozenset[NodeKey], Sequence[RemoteBlock], str], str | None]
 
 _Locate = Callable[[NodeKey, RemoteBlock], Layer | None]
-"""The layer that a node's wrong route to a block comes from; None when that cannot be told."""
+"""Returns the layer in which a node's incorrect route to a block originates; None if unknown."""
 
 
 @dataclass
 class _Fib:
-    """Every node's FIB against the blocks of the other clusters, and against its RIB where there is one."""
+    """Compares each node's FIB with the remote IPAM blocks and, where available, with its RIB."""
 
     plan: Plan
     inventory: Inventory
@@ -415,7 +403,7 @@ class _Fib:
     forwarding: Forwarding
     routing: Routing
     pairs: int = field(default=0, init=False)
-    """Pairs of a node and a remote block that were looked at."""
+    """The number of (node, remote block) pairs that `block_routes` has yielded."""
 
     @cached_property
     def hosts(self) -> dict[IPv4Address, Node]:
@@ -424,7 +412,7 @@ class _Fib:
 
     @cached_property
     def blocks(self) -> dict[str, list[RemoteBlock]]:
-        """The blocks of the other clusters, by the region that looks at them."""
+        """Remote blocks by local region."""
         return remote_blocks(self.plan, self.inventory, self.addressing)
 
     @cached_property
@@ -433,18 +421,18 @@ class _Fib:
         return address_hosts(self.plan, self.inventory)
 
     def next_hops(self, route: FibRoute) -> Sequence[IPv4Address | None]:
-        """The addresses at which a route delivers; None for one that is unknown.
+        """Return a route's underlay next hops, with None for each unresolved one.
 
         Without encapsulation BIRD resolves a next hop in another subnet recursively (RFC 4271, 5.1.3), so the kernel
         shows only the subnet's router. The BGP next hop then names the node.
         """
-        ends = _endpoints(route)
+        hops = _endpoints(route)
         if self.plan.encapsulation is not Encapsulation.NONE or route.tunnel_endpoints:
-            return ends
+            return hops
         learned = self._learned.get(((route.region, route.node), route.prefix))
         if learned is None:
-            return [end if end in self.hosts else None for end in ends]
-        return [learned.next_hop if end not in self.hosts and learned.gateway in (end, None) else end for end in ends]
+            return [hop if hop in self.hosts else None for hop in hops]
+        return [learned.next_hop if hop not in self.hosts and learned.gateway in (hop, None) else hop for hop in hops]
 
     @cached_property
     def _learned(self) -> dict[tuple[NodeKey, IPv4Network], RibRoute]:
@@ -464,58 +452,60 @@ class _Fib:
 
     @cached_property
     def _finer_routes(self) -> tuple[dict[tuple[NodeKey, IPv4Network], list[FibRoute]], list[FibRoute]]:
-        """Routes to parts of remote blocks, by node and block; and routes into remote pod ranges but to no block."""
-        known = {region: PrefixTable((block.cidr, block) for block in blocks) for region, blocks in self.blocks.items()}
-        ranges = {
+        """More specific routes by (node, remote block), and routes in remote pod CIDRs that match no block."""
+        block_tables = {
+            region: PrefixTable((block.cidr, block) for block in blocks) for region, blocks in self.blocks.items()
+        }
+        cidrs = {
             region.name: PrefixTable((other.pod_cidr, other.block_size) for other in self.plan.others(region.name))
             for region in self.plan.regions
         }
-        parts: defaultdict[tuple[NodeKey, IPv4Network], list[FibRoute]] = defaultdict(list)
-        strays: list[FibRoute] = []
+        more_specific: defaultdict[tuple[NodeKey, IPv4Network], list[FibRoute]] = defaultdict(list)
+        unmatched: list[FibRoute] = []
         for route in self.forwarding.routes:
-            if route.region not in ranges or route.prefix.prefixlen < min(
-                (*ranges[route.region].longest(route.prefix), 33)
+            if route.region not in cidrs or route.prefix.prefixlen < min(
+                (*cidrs[route.region].longest(route.prefix), 33)
             ):
                 continue
-            holders = known[route.region].longest(route.prefix)
-            if not holders:
-                strays.append(route)
-            elif holders[0].cidr != route.prefix:
-                parts[(route.region, route.node), holders[0].cidr].append(route)
-        return parts, strays
+            covering = block_tables[route.region].longest(route.prefix)
+            if not covering:
+                unmatched.append(route)
+            elif covering[0].cidr != route.prefix:
+                more_specific[(route.region, route.node), covering[0].cidr].append(route)
+        return more_specific, unmatched
 
     def block_routes(self) -> Iterator[tuple[NodeKey, RemoteBlock, FibRoute | None, Sequence[FibRoute]]]:
-        """For each node and remote block the route that covers it, if any, and routes to parts of it."""
+        """Yield (node, remote block, longest covering route or None, more specific routes)."""
         self.pairs = 0
-        parts, _ = self._finer_routes
+        more_specific, _ = self._finer_routes
         for key in self._nodes:
             table = self._tables[key]
             for block in self.blocks[key[0]]:
                 self.pairs += 1
-                yield key, block, _preferred(table.longest(block.cidr)), parts.get((key, block.cidr), ())
+                yield key, block, _preferred(table.longest(block.cidr)), more_specific.get((key, block.cidr), ())
 
     def forwarding_routes(self) -> Iterator[tuple[NodeKey, RemoteBlock, FibRoute]]:
-        """Every route by which a node forwards into a remote block, or a part of it."""
-        for key, block, covering, parts in self.block_routes():
-            for route in (covering, *parts):
+        """Yield the unicast routes to all or part of each remote block."""
+        for key, block, covering, more_specific in self.block_routes():
+            for route in (covering, *more_specific):
                 if route is not None and route.kind == "unicast":
                     yield key, block, route
 
     def stale(self) -> Iterator[tuple[NodeKey, RemoteBlock, list[IPv4Address]]]:
-        """Forwarding routes into another cluster's pod range, to blocks that no node owns."""
+        """Yield (node, placeholder block, next hops) for unicast routes to unallocated parts of remote pod CIDRs."""
         unowned = {block.cidr for block in self.addressing.blocks if block.node is None}
-        _, strays = self._finer_routes
-        for route in strays:
+        _, unmatched = self._finer_routes
+        for route in unmatched:
             if route.kind == "unicast" and route.prefix not in unowned:
                 region = next(other.name for other in self.plan.regions if route.prefix.subnet_of(other.pod_cidr))
-                ends = [end for end in self.next_hops(route) if end is not None]
-                if route.prefix in self.address_hosts and self.address_hosts[route.prefix].issuperset(ends):
+                hops = [hop for hop in self.next_hops(route) if hop is not None]
+                if route.prefix in self.address_hosts and self.address_hosts[route.prefix].issuperset(hops):
                     continue  # a pod keeps its address when the block loses its affinity
-                yield (route.region, route.node), RemoteBlock(region, route.prefix, ("no node",), frozenset()), ends
+                yield (route.region, route.node), RemoteBlock(region, route.prefix, ("no node",), frozenset()), hops
 
     @property
     def gaps(self) -> list[Finding]:
-        """Nodes whose FIB is unknown, and regions whose blocks are."""
+        """Gap findings for unobserved FIBs and IPAM blocks."""
         return [
             *gap_findings([*self.inventory.gaps, *self.addressing.gaps]),
             *unseen_regions(self.plan, (block.region for block in self.addressing.blocks), "its blocks"),
@@ -527,12 +517,12 @@ class _Fib:
         ]
 
     def lacking(self, node: NodeKey, block: RemoteBlock) -> Layer | None:
-        """Whether a node's routing daemon lacks a good route too, or its kernel alone."""
-        held = self._rib.get(node)
-        return Layer.RIB if held is not None and block.cidr not in held else None
+        """Return the RIB layer if the node's RIB also lacks the block."""
+        prefixes = self._rib.get(node)
+        return Layer.RIB if prefixes is not None and block.cidr not in prefixes else None
 
     def misled(self, node: NodeKey, block: RemoteBlock) -> Layer | None:
-        """Whether BGP brought a wrong route into the kernel, or somebody else did, here or at the node it came from."""
+        """Return the FIB layer for a redistributed kernel route, and the RIB layer for another BGP route."""
         if block.cidr in self._by_hand:
             return Layer.FIB
         routes = self._tables[node].longest(block.cidr)
@@ -540,11 +530,10 @@ class _Fib:
 
     @cached_property
     def _rib(self) -> dict[NodeKey, set[IPv4Network]]:
-        """The prefixes that the routing daemon of each node holds."""
-        held: defaultdict[NodeKey, set[IPv4Network]] = defaultdict(set)
+        prefixes: defaultdict[NodeKey, set[IPv4Network]] = defaultdict(set)
         for route in self.routing.routes:
-            held[route.region, route.node].add(route.prefix)
-        return dict(held)
+            prefixes[route.region, route.node].add(route.prefix)
+        return dict(prefixes)
 
     @cached_property
     def _by_hand(self) -> dict[IPv4Network, list[NodeKey]]:
@@ -557,13 +546,13 @@ class _Fib:
         explain: _Explain,
         locate: _Locate = lambda *_: None,
     ) -> list[Finding]:
-        """One finding for all nodes and blocks that deviate in the same way."""
+        """Merge identical deviations across nodes and blocks into one finding each."""
         findings = []
-        for nodes, things in together(deviations):
-            alike: defaultdict[tuple[str, str], list[RemoteBlock]] = defaultdict(list)
-            for block, problem in things:
-                alike[block.region, problem].append(block)
-            for (_, problem), blocks in alike.items():
+        for nodes, details in together(deviations):
+            groups: defaultdict[tuple[str, str], list[RemoteBlock]] = defaultdict(list)
+            for block, problem in details:
+                groups[block.region, problem].append(block)
+            for (_, problem), blocks in groups.items():
                 layers = {locate(node, block) for node in nodes for block in blocks}
                 findings.append(
                     Finding(
@@ -577,22 +566,22 @@ class _Fib:
         return findings
 
     def name_blocks(self, blocks: Sequence[RemoteBlock]) -> str:
-        """The blocks in words: all of a cluster's, or each with its owner."""
+        """Describe blocks of one cluster as "all N blocks of REGION", or individually with their owners."""
         region = blocks[0].region
-        everything = {
+        all_cidrs = {
             block.cidr for block in self.addressing.blocks if block.region == region and block.node is not None
         }
-        if len(blocks) > 1 and {block.cidr for block in blocks} >= everything:
+        if len(blocks) > 1 and {block.cidr for block in blocks} >= all_cidrs:
             return f"all {len(blocks)} blocks of {region} ({listed(sorted(block.cidr for block in blocks))})"
         return listed(f"{block.cidr} ({listed(block.owners)})" for block in blocks)
 
     def name_host(self, address: IPv4Address) -> str:
-        """An underlay address with the node that has it."""
+        """Format an underlay address with its node name."""
         node = self.hosts.get(address)
-        return f"{qualified((node.region, node.name))} ({address})" if node else f"{address}, which is no node"
+        return f"{qualified((node.region, node.name))} ({address})" if node else f"{address} (not a node)"
 
     def why_missing(self, nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock], problem: str) -> str | None:
-        """Why nodes cannot forward to blocks. The advertiser is suspected only if no RIB of theirs has the routes."""
+        """Return the likely cause of missing routes. The advertiser is suspected only if no affected RIB has them."""
         if problem != "no route":
             return "the routing agent cannot resolve the route's next hop" if "unreachable" in problem else None
         learned = {(node[0], block.cidr) for node in nodes for block in blocks if (node, block.cidr) in self._learned}
@@ -607,7 +596,7 @@ class _Fib:
                 "BIRD has learned the routes and does not install them: Calico leaves IPPools with vxlanMode to Felix, "
                 "which programs routes of its own cluster only. A BGP mesh needs ipipMode or no encapsulation"
             )
-        return "BIRD has learned the routes and the kernel lacks them: see BIRD's kernel protocol and its export filter"
+        return "the routes are in BIRD's RIB but not in the FIB: check BIRD's kernel protocol and its export filter"
 
     @cached_property
     def _left_to_felix(self) -> list[Pool]:
@@ -623,20 +612,18 @@ class _Fib:
         ]
 
     def why_elsewhere(self, nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock], problem: str) -> str | None:
-        """Why packets for a block are delivered at the wrong place."""
-        if problem.startswith("its part"):
-            return "a more specific route goes before the one for the block"
+        """Return the likely cause of an incorrect next hop."""
+        if problem.startswith("more specific route"):
+            return "longest prefix match overrides the route to the block"
         region = self.plan.region(blocks[0].region)
         for address, host in self.hosts.items():
             if f"({address})" in problem and is_reflector(self.plan.region(host.region), host):
-                return (
-                    f"a reflector put itself in as next hop: keepOriginalNextHop is off on a peering with {region.name}"
-                )
-        return "a static, foreign or outdated route goes before the right one" if len(nodes) == 1 else None
+                return f"a reflector set next-hop-self: keepOriginalNextHop is off on a peering with {region.name}"
+        return "a static, third-party or stale route takes precedence" if len(nodes) == 1 else None
 
 
 class _PlannedPrefixes:
-    """What may be exchanged, and what to say of a prefix that may not."""
+    """Validates BGP prefixes and their origin AS against the plan and the IPAM state."""
 
     def __init__(self, plan: Plan, inventory: Inventory, addressing: Addressing) -> None:
         self._plan = plan
@@ -646,17 +633,17 @@ class _PlannedPrefixes:
         self._address_hosts = address_hosts(plan, inventory)
 
     def complaint(self, route: RibRoute, origin: int | None) -> str | None:
-        """What is wrong with a route being exchanged; None when it is as planned."""
+        """Return the reason why the route must not be advertised; None if it is valid."""
         owners = {block.region for block in self._owned.exact(route.prefix)} or {
             region.name for region in self._plan.regions if self._may_advertise(region, route)
         }
         if not owners:
             return self._complaint(route.prefix)
         expected = {self._as_numbers.get(region) for region in owners}
-        return None if origin in expected or None in expected else f"it belongs to {listed(sorted(owners))}"
+        return None if origin in expected or None in expected else f"belongs to {listed(sorted(owners))}"
 
     def _may_advertise(self, region: RegionPlan, route: RibRoute) -> bool:
-        """Whether a prefix that is not a block is that cluster's service CIDR, an aggregate or a valid host route."""
+        """Return whether the prefix is the region's service CIDR, a pod aggregate or a valid host route."""
         prefix, is_host = route.prefix, route.prefix.prefixlen == ADDRESS_BITS
         if prefix.subnet_of(region.service_cidr):
             return self._plan.services_routed and (is_host or prefix == region.service_cidr)
@@ -671,22 +658,22 @@ class _PlannedPrefixes:
     def _complaint(self, prefix: IPv4Network) -> str:
         if prefix == DEFAULT_ROUTE:
             return "the default route"
-        around = self._owned.longest(prefix)
-        if around:
-            return f"a part of block {around[0].cidr}, which {around[0].node} owns"
+        covering = self._owned.longest(prefix)
+        if covering:
+            return f"a subnet of block {covering[0].cidr}, owned by {covering[0].node}"
         for region in self._plan.regions:
             if prefix.subnet_of(region.pod_cidr):
                 return f"a block of {region.name} that no node owns"
-            for kind, cidr in (("network", region.network), ("node subnet", region.node_cidr)):
+            for kind, cidr in (("VPC CIDR", region.network), ("node subnet", region.node_cidr)):
                 if cidr is not None and prefix.overlaps(cidr):
-                    return f"it overlaps the {kind} {cidr} of {region.name}"
+                    return f"overlaps the {kind} {cidr} of {region.name}"
             if prefix.overlaps(region.service_cidr):
-                return f"it overlaps the service range {region.service_cidr} of {region.name}"
-        return "it is in no range of the plan"
+                return f"overlaps the service CIDR {region.service_cidr} of {region.name}"
+        return "outside all planned CIDRs"
 
 
 def _tables(forwarding: Forwarding) -> dict[NodeKey, PrefixTable[FibRoute]]:
-    """A table of routes for each node that was observed. The default route says nothing about the mesh: left out."""
+    """Index each observed node's FIB. The default route is omitted because it leads out of the mesh."""
     routes: defaultdict[NodeKey, list[tuple[IPv4Network, FibRoute]]] = defaultdict(list)
     for route in forwarding.routes:
         entries = routes[route.region, route.node]
@@ -696,48 +683,43 @@ def _tables(forwarding: Forwarding) -> dict[NodeKey, PrefixTable[FibRoute]]:
 
 
 def _preferred(routes: Sequence[FibRoute]) -> FibRoute | None:
-    """The route that the kernel takes among several to one prefix: the one of least metric."""
     return min(routes, key=lambda route: route.metric or 0, default=None)
 
 
 def _article(route: FibRoute) -> str:
-    """The kind of a route that does not forward: "an unreachable route"."""
     return f"{'an' if route.kind[0] in 'aeiou' else 'a'} {route.kind} route"
 
 
 def _endpoints(route: FibRoute) -> Sequence[IPv4Address | None]:
-    """The underlay addresses that packets by this route are sent to."""
     return route.tunnel_endpoints or [gateway for gateway, _ in route.gateways if gateway is not None]
 
 
 def _why_not_learned(nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock]) -> str:
     regions, owners = {region for region, _ in nodes}, {block.owners for block in blocks}
     if len(nodes) == 1:
-        return "this node alone is without it: its routing agent was not told, or its kernel lost the route"
+        return "only this node is affected: its routing agent missed the update, or the route was deleted from the FIB"
     if len(owners) == 1:
-        return f"{listed(blocks[0].owners)} does not announce it"
+        return f"{listed(blocks[0].owners)} does not advertise the block"
     if len(regions) == 1:
-        return f"{next(iter(regions))} learns nothing of {blocks[0].region}: see the connections between the two"
-    return f"{blocks[0].region} announces nothing to the others: see its connections to them"
+        return f"{next(iter(regions))} receives no routes from {blocks[0].region}: check the peering between them"
+    return f"{blocks[0].region} advertises no routes: check its peerings"
 
 
 def _by_hand(routing: Routing) -> dict[IPv4Network, list[NodeKey]]:
-    """What routing daemons have learnt from their kernels, and where: routes that somebody else put there."""
-    found: defaultdict[IPv4Network, list[NodeKey]] = defaultdict(list)
+    """Map each prefix that BIRD imported from a kernel to the nodes that imported it."""
+    importers: defaultdict[IPv4Network, list[NodeKey]] = defaultdict(list)
     for route in routing.routes:
         if route.protocol.startswith(KERNEL_PROTOCOL) and not route.from_bgp:
-            found[route.prefix].append((route.region, route.node))
-    return dict(found)
+            importers[route.prefix].append((route.region, route.node))
+    return dict(importers)
 
 
 def _put_there(nodes: Sequence[NodeKey]) -> str:
-    return f"somebody put the route into the kernel of {listed(map(qualified, nodes))}, whose daemon passes it on"
+    return f"BIRD redistributes a kernel route that was added on {listed(map(qualified, nodes))}"
 
 
 def _unread_ribs(inventory: Inventory, routing: Routing) -> list[Finding]:
-    read = {(route.region, route.node) for route in routing.routes}
+    observed = {(route.region, route.node) for route in routing.routes}
     return [
-        node_gap(node, "the routing daemon's table", routing.gaps)
-        for node in inventory.nodes
-        if (node.region, node.name) not in read
+        node_gap(node, "the RIB", routing.gaps) for node in inventory.nodes if (node.region, node.name) not in observed
     ]

@@ -1,8 +1,7 @@
-"""Observers: each gathers one family of facts, in bulk and once per run.
+"""Observers collect facts from the clusters, one fact family each, once per run.
 
-An observer never fails for a part that it could not see: that part becomes a `Gap` with the instrument's words, and
-the rest is kept. Which verdict follows from a gap is the judges' business. Probing is the same whatever the CNI; what a
-CNI knows is asked by observers of its own, which deliver the same facts.
+A failed request is recorded as a `Gap` with its error message, and the remaining facts are kept. CNI-specific observers
+produce the same fact types, so that judges can be shared.
 """
 
 from __future__ import annotations
@@ -55,7 +54,7 @@ BY_CNI: Mapping[Cni, Mapping[str, Observer]] = MappingProxyType(
 SPANNING: Mapping[Cni, Kind] = MappingProxyType(
     {Cni.CALICO_BGP: calico.services.FEDERATED, Cni.CILIUM_CLUSTERMESH: cilium.services.GLOBAL}
 )
-"""How each CNI has services span clusters."""
+"""The multi-cluster Service mechanism of each CNI."""
 
 EMPTY = MappingProxyType(
     {
@@ -67,14 +66,10 @@ EMPTY = MappingProxyType(
         "federation": Federation(),
     }
 )
-"""Families that a CNI may not have at all: Cilium keeps no BGP sessions."""
+"""Defaults for families that a CNI has no observer for, such as BGP routing with Cilium."""
 
 
 def observe(family: str, mesh: Mesh, probe_set: ProbeSet) -> Any:
-    """Gather the family of that name in the way of the plan's CNI.
-
-    Raises:
-        KeyError: no such family.
-    """
+    """Collect a fact family with the observer for the plan's CNI. Raises KeyError for an unknown family."""
     observer = COMMON.get(family) or BY_CNI[mesh.fleet.plan.cni].get(family)
     return observer(mesh, probe_set) if observer else EMPTY[family]

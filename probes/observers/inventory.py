@@ -1,4 +1,4 @@
-"""The inventory: what the Kubernetes API of every region lists."""
+"""List the nodes, pods and Services of every cluster through the Kubernetes API."""
 
 from __future__ import annotations
 
@@ -20,38 +20,38 @@ FINISHED = ("Succeeded", "Failed")
 KEEPS_OFF = ("NoSchedule", "NoExecute")
 THOUSANDTHS = 1000
 MANUAL_TEST_POD = "network-test"
-"""What the published walk-through calls the pods that it starts by hand and forgets."""
+"""The name prefix of the test pods that the published multi-region tutorial creates and does not delete."""
 
 KEPT_ANNOTATIONS = ("k3s.io/node-args", "projectcalico.org/", "network.cilium.io/", "io.cilium.")
-"""Node annotations whose values are facts. Others can hold credentials, such as kube-router's BGP passwords."""
+"""Prefixes of node annotations whose values are recorded. Others can hold secrets, such as BGP passwords."""
 
 
 def observe_inventory(mesh: Mesh, probe_set: ProbeSet) -> Inventory:
-    """List nodes, pods and services of every region."""
+    """List the objects of all regions. A failed request becomes a gap for that region and resource."""
     gaps: list[Gap] = []
-    listed: dict[tuple[str, str], list[KubeObject]] = {}
-    questions = [(region, collection) for region in mesh.regions for collection in COLLECTIONS]
+    objects: dict[tuple[str, str], list[KubeObject]] = {}
+    requests = [(region, collection) for region in mesh.regions for collection in COLLECTIONS]
 
-    def ask(cluster: Cluster, question: tuple[str, str]) -> list[KubeObject]:
-        return cluster.items(f"/api/v1/{question[1]}")
+    def list_objects(cluster: Cluster, request: tuple[str, str]) -> list[KubeObject]:
+        return cluster.items(f"/api/v1/{request[1]}")
 
-    for (region, collection), answer in mesh.each(questions, lambda question: question[0], ask):
-        if isinstance(answer, ProbeError):
-            gaps.append(Gap(region, collection, str(answer)))
-            answer = []
-        listed[region, collection] = answer
-    pods = [(pod, read_pod(region, pod)) for region in mesh.regions for pod in listed[region, "pods"]]
+    for (region, collection), response in mesh.each(requests, lambda request: request[0], list_objects):
+        if isinstance(response, ProbeError):
+            gaps.append(Gap(region, collection, str(response)))
+            response = []
+        objects[region, collection] = response
+    pods = [(pod, read_pod(region, pod)) for region in mesh.regions for pod in objects[region, "pods"]]
     return Inventory(
-        nodes=tuple(read_node(region, node) for region in mesh.regions for node in listed[region, "nodes"]),
+        nodes=tuple(read_node(region, node) for region in mesh.regions for node in objects[region, "nodes"]),
         pods=tuple(pod for _, pod in pods if pod.phase not in FINISHED),
-        services=tuple(read_service(region, item) for region in mesh.regions for item in listed[region, "services"]),
-        leftover_pods=tuple(pod for found, pod in pods if is_leftover(found, probe_set.run)),
+        services=tuple(read_service(region, item) for region in mesh.regions for item in objects[region, "services"]),
+        leftover_pods=tuple(pod for manifest, pod in pods if is_leftover(manifest, probe_set.run)),
         gaps=tuple(gaps),
     )
 
 
 def read_node(region: str, node: KubeObject) -> Node:
-    """A Node object."""
+    """Parse a Node object."""
     status = node.get("status", {})
     addresses = [
         (item["type"], item["address"]) for item in status.get("addresses") or [] if ":" not in item["address"]
@@ -75,13 +75,13 @@ def read_node(region: str, node: KubeObject) -> Node:
 
 
 def takes_pods(spec: KubeObject) -> bool:
-    """Whether pods that tolerate nothing may be put on a node with that spec."""
-    kept_off = any(taint.get("effect") in KEEPS_OFF for taint in spec.get("taints") or [])
-    return not spec.get("unschedulable") and not kept_off
+    """Return whether a pod without tolerations can be scheduled on a node with this spec."""
+    tainted = any(taint.get("effect") in KEEPS_OFF for taint in spec.get("taints") or [])
+    return not spec.get("unschedulable") and not tainted
 
 
 def read_pod(region: str, pod: KubeObject) -> Pod:
-    """A Pod object."""
+    """Parse a Pod object."""
     metadata, spec, status = pod["metadata"], pod["spec"], pod.get("status", {})
     return Pod(
         region=region,
@@ -107,19 +107,20 @@ def read_pod(region: str, pod: KubeObject) -> Pod:
 
 
 def _requested(spec: KubeObject, resource: str) -> Fraction:
-    """What a pod asks for: its containers together, or one that runs before them if that asks for more."""
+    """Return the effective request: max(containers + sidecars, largest init container) + overhead."""
 
-    def asked(container: KubeObject) -> Fraction:
+    def request(container: KubeObject) -> Fraction:
         resources = container.get("resources") or {}
-        # A limit without a request is a request too.
+        # The request defaults to the limit.
         text = (resources.get("requests") or {}).get(resource) or (resources.get("limits") or {}).get(resource)
         return parse_quantity(text) if text is not None else Fraction(0)
 
-    before = [container for container in spec.get("initContainers") or [] if container.get("restartPolicy") != "Always"]
-    beside = [container for container in spec.get("initContainers") or [] if container.get("restartPolicy") == "Always"]
-    together = sum(map(asked, [*(spec.get("containers") or []), *beside]), Fraction(0))
+    inits = spec.get("initContainers") or []
+    sequential = [container for container in inits if container.get("restartPolicy") != "Always"]
+    sidecars = [container for container in inits if container.get("restartPolicy") == "Always"]
+    total = sum(map(request, [*(spec.get("containers") or []), *sidecars]), Fraction(0))
     overhead = (spec.get("overhead") or {}).get(resource)
-    return max([together, *map(asked, before)]) + (parse_quantity(overhead) if overhead is not None else 0)
+    return max([total, *map(request, sequential)]) + (parse_quantity(overhead) if overhead is not None else 0)
 
 
 def _allocatable(status: KubeObject, resource: str, units: int) -> int | None:
@@ -128,7 +129,7 @@ def _allocatable(status: KubeObject, resource: str, units: int) -> int | None:
 
 
 def read_service(region: str, service: KubeObject) -> Service:
-    """A Service object; an IPv6 ClusterIP counts as none."""
+    """Parse a Service object, ignoring IPv6 ClusterIPs."""
     spec = service["spec"]
     addresses = [*(spec.get("clusterIPs") or []), spec.get("clusterIP") or "None"]
     node_ports = tuple(port["nodePort"] for port in spec.get("ports") or [] if port.get("nodePort"))
@@ -145,10 +146,7 @@ def read_service(region: str, service: KubeObject) -> Service:
 
 
 def is_leftover(pod: KubeObject, run: str) -> bool:
-    """Whether an earlier run has left this pod: ours, of another run, and past its time or at its end.
-
-    A pod of another run that has neither ended nor expired belongs to a run that is alive.
-    """
+    """Return whether the pod is a manual test pod, or an expired or terminated probe pod of another run."""
     metadata = pod["metadata"]
     if metadata.get("deletionTimestamp"):
         return False
@@ -160,5 +158,5 @@ def is_leftover(pod: KubeObject, run: str) -> bool:
     return expired(pod) or pod.get("status", {}).get("phase") in FINISHED
 
 
-def _pairs(found: KubeObject, field: str) -> tuple[tuple[str, str], ...]:
-    return tuple(sorted((found["metadata"].get(field) or {}).items()))
+def _pairs(manifest: KubeObject, field: str) -> tuple[tuple[str, str], ...]:
+    return tuple(sorted((manifest["metadata"].get(field) or {}).items()))

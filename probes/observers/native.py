@@ -33,14 +33,14 @@ def observe_addressing(mesh: Mesh, _probe_set: ProbeSet) -> Addressing:
     return joined(
         Addressing,
         (
-            Addressing((), (), (Gap(region, "pod CIDRs", str(seen)),)) if isinstance(seen, ProbeError) else seen
-            for region, seen in mesh.each_region(read)
+            Addressing((), (), (Gap(region, "pod CIDRs", str(result)),)) if isinstance(result, ProbeError) else result
+            for region, result in mesh.each_region(read)
         ),
     )
 
 
 def read_addressing(region: RegionPlan, nodes: Iterable[KubeObject], pods: Iterable[KubeObject]) -> Addressing:
-    """Return a block and a pool for each node's IPv4 `spec.podCIDRs`, or for each pod if the plan says /32.
+    """Return a block and a pool for each node's IPv4 `spec.podCIDRs`, or for each pod if `block_size` is 32.
 
     The API does not expose the cluster CIDR, so the pools are the parts of it that were allocated.
     """
@@ -55,10 +55,10 @@ def read_addressing(region: RegionPlan, nodes: Iterable[KubeObject], pods: Itera
         if region.allocates_per_pod:
             cidrs = [IPv4Network(address) for address in addresses[name]]
         elif not (cidrs := [IPv4Network(text) for text in node["spec"].get("podCIDRs") or () if ":" not in text]):
-            why = "spec.podCIDRs has no IPv4 CIDR; set block_size: 32 if pods get their addresses from the VPC"
-            gaps.append(Gap(region.name, f"node {name}: pod CIDR", why))
+            reason = "spec.podCIDRs has no IPv4 CIDR; set block_size: 32 if pods get their addresses from the VPC"
+            gaps.append(Gap(region.name, f"node {name}: pod CIDR", reason))
         blocks += (
-            Block(region.name, cidr, name, addresses=tuple(each for each in addresses[name] if each in cidr))
+            Block(region.name, cidr, name, addresses=tuple(ip for ip in addresses[name] if ip in cidr))
             for cidr in cidrs
         )
     pools = (
@@ -80,7 +80,7 @@ def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
     links = defaultdict(list)
     for link in kernels.links:
         links[link.region, link.node].append(link)
-    return Components((), tuple(read_datapath(*node, found) for node, found in links.items()), kernels.gaps)
+    return Components((), tuple(read_datapath(*node, devices) for node, devices in links.items()), kernels.gaps)
 
 
 def read_datapath(region: str, node: str, links: Sequence[Link]) -> Datapath:
@@ -103,4 +103,4 @@ OBSERVERS: Mapping[str, Observer] = MappingProxyType(
         "components": observe_components,
     }
 )
-"""By the name of the family in the fact store."""
+"""Observers by fact family."""

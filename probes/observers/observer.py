@@ -1,4 +1,4 @@
-"""What an observer is, and how what it saw in parts becomes one family of facts."""
+"""Define the observer signature and merge per-region facts."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ if TYPE_CHECKING:
 Family = TypeVar("Family", bound="DataclassInstance")
 
 Observer: TypeAlias = Callable[[Mesh, ProbeSet], Any]
-"""Gathers one family of facts through the mesh and the probe pods that were placed in it."""
+"""Collects one fact family, given the cluster clients and the deployed probe pods."""
 
 
 def joined(family: type[Family], parts: Iterable[Family]) -> Family:
-    """All that the parts hold, as one: for families whose fields are tuples."""
-    every = list(parts)
-    return family(**{f.name: tuple(item for part in every for item in getattr(part, f.name)) for f in fields(family)})
+    """Concatenate instances of a fact family field by field. All fields must be tuples."""
+    facts = list(parts)
+    return family(**{f.name: tuple(item for part in facts for item in getattr(part, f.name)) for f in fields(family)})

@@ -5,7 +5,7 @@ depends_on: [NET-UNDR-006]
 
 requirements:
   NET-ADDR-001:
-    title: The networks of the regions do not overlap.
+    title: The VPC CIDRs of the regions do not overlap.
     severity: blocker
     needs: [cloud-network]
     method:
@@ -20,7 +20,7 @@ requirements:
     causes: [underlay-outage]
 
   NET-ADDR-002:
-    title: Each region's network contains the planned node subnet, and all its subnets lie inside its CIDR.
+    title: Each region's VPC contains the planned node subnet, and all its subnets lie inside its CIDR.
     severity: critical
     needs: [cloud-network]
     method:
@@ -39,7 +39,7 @@ requirements:
     causes: [underlay-outage]
 
   NET-ADDR-003:
-    title: The pod ranges of the clusters do not overlap.
+    title: The enabled IP pools of different clusters do not overlap.
     severity: blocker
     method:
       observation: >-
@@ -106,7 +106,7 @@ requirements:
     causes: [route-loss, NET-ROUTE-013]
 
   NET-ADDR-007:
-    title: Every ClusterIP comes from its cluster's service range, and kube-dns sits at the planned address.
+    title: Every ClusterIP lies in its cluster's service CIDR, and kube-dns has the planned address.
     severity: critical
     method:
       observation: Lists the Services of every cluster. Services without a ClusterIP are ignored.
@@ -136,7 +136,7 @@ requirements:
     causes: [underlay-outage, NET-ROUTE-007, MESH-CP-016]
 
   NET-ADDR-009:
-    title: Every allocated block of pod addresses lies in its own cluster's pod CIDR.
+    title: Every allocated IPAM block lies in its own cluster's pod CIDR.
     severity: blocker
     method:
       observation: >-
@@ -152,7 +152,7 @@ requirements:
     causes: [route-loss, NET-ROUTE-013]
 
   NET-ADDR-010:
-    title: No block of pod addresses has more than one owner in the whole mesh.
+    title: No IPAM block has more than one owner across all clusters.
     severity: blocker
     method:
       observation: >-
@@ -169,7 +169,7 @@ requirements:
     causes: [route-loss, NET-ROUTE-013]
 
   NET-ADDR-011:
-    title: Every block of pod addresses has the planned size.
+    title: Every IPAM block has the planned size.
     severity: normal
     method:
       observation: >-
@@ -188,7 +188,7 @@ requirements:
     explains: [NET-ROUTE-008, NET-ROUTE-019]
 
   NET-ADDR-012:
-    title: A node name occurs once in the whole mesh.
+    title: Node names are unique across all clusters.
     severity: normal
     method:
       observation: Lists the nodes of every cluster and compares their names.

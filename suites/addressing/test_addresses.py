@@ -1,4 +1,4 @@
-"""Addressing plan: every address comes from the range it should."""
+"""Check that pod, Service and node IPs lie in their planned CIDRs."""
 
 import pytest
 
@@ -6,15 +6,15 @@ from analysis.addressing.allocation import judge_node_addresses, judge_pod_addre
 
 
 @pytest.mark.requirement("NET-ADDR-006")
-def test_pods_have_addresses_of_their_cluster(plan, facts, require):
+def test_pod_ips_are_in_pod_cidr(plan, facts, require):
     require(judge_pod_addresses(plan, facts.inventory))
 
 
 @pytest.mark.requirement("NET-ADDR-007")
-def test_services_have_addresses_of_their_cluster(plan, facts, require):
+def test_cluster_ips_are_in_service_cidr(plan, facts, require):
     require(judge_service_addresses(plan, facts.inventory))
 
 
 @pytest.mark.requirement("NET-ADDR-008")
-def test_nodes_have_addresses_of_their_region(plan, facts, require):
+def test_node_ips_are_in_node_subnet(plan, facts, require):
     require(judge_node_addresses(plan, facts.inventory))

@@ -1,4 +1,4 @@
-"""Addressing plan: the blocks of pod addresses that nodes own."""
+"""Check the CIDR, owner and size of every IPAM block."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from analysis.addressing.allocation import judge_block_sizes, judge_blocks_in_ow
 
 
 @pytest.mark.requirement("NET-ADDR-009")
-def test_blocks_come_from_the_own_range(plan, facts, require):
+def test_blocks_are_in_pod_cidr(plan, facts, require):
     require(judge_blocks_in_own_range(plan, facts.addressing))
 
 

@@ -1,4 +1,4 @@
-"""Addressing plan: ranges that must stay apart."""
+"""Check that node, pod and service CIDRs do not overlap."""
 
 import pytest
 
@@ -6,15 +6,15 @@ from analysis.addressing.allocation import judge_pod_ranges_disjoint, judge_rang
 
 
 @pytest.mark.requirement("NET-ADDR-003")
-def test_pod_ranges_do_not_overlap(plan, facts, require):
+def test_pod_cidrs_do_not_overlap(plan, facts, require):
     require(judge_pod_ranges_disjoint(plan, facts.addressing))
 
 
 @pytest.mark.requirement("NET-ADDR-004")
-def test_routed_service_ranges_do_not_overlap(plan, facts, require):
+def test_routed_service_cidrs_do_not_overlap(plan, facts, require):
     require(judge_service_ranges(plan, facts.configuration))
 
 
 @pytest.mark.requirement("NET-ADDR-005")
-def test_all_ranges_stay_apart(plan, facts, require):
+def test_all_cidrs_are_disjoint(plan, facts, require):
     require(judge_ranges_apart(plan, facts.addressing, facts.configuration))

@@ -1,4 +1,4 @@
-"""Addressing plan: the nodes themselves."""
+"""Check node names, counts and readiness."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Addressing plan: the networks under the clusters."""
+"""Check the CIDRs and subnets of the regions' VPCs."""
 
 import pytest
 
@@ -6,10 +6,10 @@ from analysis.addressing.allocation import judge_networks_disjoint, judge_subnet
 
 
 @pytest.mark.requirement("NET-ADDR-001")
-def test_regional_networks_do_not_overlap(plan, facts, require):
+def test_vpc_cidrs_do_not_overlap(plan, facts, require):
     require(judge_networks_disjoint(plan, facts.networks))
 
 
 @pytest.mark.requirement("NET-ADDR-002")
-def test_subnets_lie_in_their_network(plan, facts, require):
+def test_subnets_are_in_vpc_cidr(plan, facts, require):
     require(judge_subnets_as_planned(plan, facts.networks))

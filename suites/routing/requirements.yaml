@@ -5,62 +5,167 @@ depends_on: [NET-UNDR-006]
 
 requirements:
   NET-ROUTE-001:
-    title: Every cluster has an identity of its own in the mesh, as planned.
+    title: Every cluster has its planned ASN, or Cilium cluster name and id, and shares none with another cluster.
     severity: blocker
     cni: [calico, cilium]
+    method:
+      observation: >-
+        Calico: reads `asNumber` in BGPConfiguration/default (64512 if unset) and the nodes'
+        `projectcalico.org/ASNumber` annotations. Cilium: reads the cluster name and id, both as configured and as the
+        agents use them.
+      met: >-
+        Each value equals `regions[].as_number`, `cluster_name` (by default the region name) or `cluster_id`, where
+        planned, and is unique in the mesh.
+      violated: A value differs from the plan, two clusters share one, or a node overrides the ASN with another value.
+      inconclusive: A cluster's CNI or DNS configuration could not be read.
+    remedy: >-
+      Check `regions[].as_number`, `cluster_id` and `cluster_name` in the environment file. If the file is correct, fix
+      `asNumber` and the node annotations (Calico), or the Helm values `cluster.name` and `cluster.id` (Cilium).
     layer: control
     causes: [session-loss]
 
   NET-ROUTE-002:
-    title: Calico's node-to-node mesh is disabled in every cluster, and no session of it remains.
+    title: Calico's node-to-node mesh is disabled in every cluster, and no mesh session remains.
     severity: critical
     cni: [calico]
     needs: [bgp]
+    method:
+      observation: Reads `nodeToNodeMeshEnabled` in BGPConfiguration/default and lists BIRD's sessions on every node.
+      met: The setting is `false` in every cluster, and no session name starts with `Mesh_`.
+      violated: The setting is `true` or unset, or a node has a mesh session in any state.
+      inconclusive: A cluster's configuration could not be read, or a query to BIRD failed.
+    remedy: >-
+      Check `regions[].route_reflectors` in the environment file. If the file is correct, set `nodeToNodeMeshEnabled:
+      false` in BGPConfiguration/default once the route reflector sessions are Established.
     layer: control
 
   NET-ROUTE-003:
-    title: Every cluster has a labelled route reflector with a cluster id that no other cluster uses.
+    title: Every cluster has a route reflector with a cluster id that no other cluster uses.
     severity: blocker
     cni: [calico]
     needs: [bgp]
+    method:
+      observation: >-
+        Selects nodes by `regions[].route_reflectors` and reads their `projectcalico.org/RouteReflectorClusterID`
+        annotation.
+      met: >-
+        Every cluster has a selected node. Each has a cluster id that no other cluster uses and that equals
+        `regions[].cluster_id`, if that is set.
+      violated: >-
+        A cluster has no selected node, or a cluster id is missing, differs from the plan or is shared between clusters.
+      inconclusive: A cluster's inventory or configuration could not be read.
+    remedy: >-
+      Check `regions[].route_reflectors` and `cluster_id` in the environment file. If the file is correct, label the
+      route reflector nodes and annotate them with the cluster id.
     layer: control
     causes: [session-loss]
 
   NET-ROUTE-004:
-    title: Every cluster has at least two route reflectors, or two servers of its mesh store.
+    title: Every cluster has at least two ready route reflectors or clustermesh-apiserver replicas.
     severity: normal
     cni: [calico, cilium]
     level: should
+    method:
+      observation: >-
+        Calico: counts the Ready nodes that `regions[].route_reflectors` selects. Cilium: reads the desired and ready
+        replicas of clustermesh-apiserver.
+      met: Every cluster has at least two. If the plan names more than two route reflectors, all are Ready.
+      violated: >-
+        A cluster has fewer. A waiver for a single route reflector or replica does not cover a cluster that has none.
+      inconclusive: A cluster's inventory (Calico) or component status (Cilium) could not be read.
+    remedy: >-
+      With Calico, check `regions[].route_reflectors` in the environment file, then add a route reflector and its
+      BGPPeers. With Cilium, scale clustermesh-apiserver to two replicas. Alternatively, accept the risk with a waiver.
     layer: control
     affects_service: false
 
   NET-ROUTE-005:
-    title: Every BGP client is in session with each reflector of its cluster, or every Cilium agent is healthy.
+    title: Every iBGP session from a client to its route reflectors is Established, or every Cilium agent is healthy.
     severity: blocker
     cni: [calico, cilium]
+    method:
+      observation: >-
+        Calico: runs `birdcl show protocols all` on every node. If all nodes of a cluster are route reflectors, a full
+        mesh between them is expected. Not applicable if all Calico clusters have one node. Cilium: reads every agent's
+        status.
+      met: >-
+        Both ends of each session report Established with `regions[].as_number`, or every Cilium agent reports that it
+        is healthy.
+      violated: >-
+        At either end a session is missing, is not Established or has another peer ASN; or a Cilium agent is unhealthy.
+      inconclusive: >-
+        The inventory or a node's status could not be read, or a Calico cluster has no route reflector. One end is not
+        sufficient, because it stays Established until its hold timer expires (240 s by default).
+    remedy: >-
+      With Calico, check `regions[].route_reflectors` and `as_number` in the environment file, then calico-node on the
+      peer, the BGPPeer selectors and TCP 179 between the nodes. With Cilium, run `cilium-dbg status --verbose` in the
+      agent.
     layer: session
     symptom_of: [session-loss]
     causes: [session-loss]
 
   NET-ROUTE-006:
-    title: Every cluster's reflectors, or the agents of its nodes, are in session with every other cluster as planned.
+    title: Every route reflector or Cilium agent is connected to each remote cluster, with its planned ASN or id.
     severity: blocker
     cni: [calico, cilium]
+    method:
+      observation: >-
+        Calico: runs `birdcl show protocols all` on every route reflector. Cilium: reads the remote cluster status of
+        every agent, and of KVStoreMesh if agents use its cache.
+      met: >-
+        Every route reflector has an Established session, with the planned ASN, to at least one route reflector of each
+        remote cluster. With Cilium, every connection is up, ready and synchronized, and reports no unplanned cluster
+        id.
+      violated: A route reflector, agent or KVStoreMesh has no such connection to a remote cluster.
+      inconclusive: >-
+        The inventory or the status of a route reflector, agent or KVStoreMesh could not be read, or a Calico cluster
+        has no route reflector.
+    remedy: >-
+      Check `regions[].as_number`, `cluster_id` and `cluster_name` in the environment file. If the file is correct,
+      check the BGPPeers of both clusters and TCP 179 between the route reflectors (Calico), or run `cilium-dbg
+      troubleshoot clustermesh` in the agent (Cilium).
     layer: session
     symptom_of: [session-loss]
     causes: [session-loss]
 
   NET-ROUTE-007:
-    title: Every peering with another cluster names present addresses there, of a reflector or of its mesh store.
+    title: Every cross-cluster peering uses current addresses of a remote route reflector or clustermesh-apiserver.
     severity: critical
     cni: [calico, cilium]
+    method:
+      observation: >-
+        Calico: reads the BGPPeers that have neither a `peerSelector` nor the local ASN. Cilium: compares each
+        configured remote endpoint with that cluster's nodes and clustermesh-apiserver Service.
+      met: >-
+        Calico: every `peerIP` is the InternalIP of a remote route reflector, and every remote cluster has such a
+        BGPPeer. Cilium: the Service exposes the port, and every address is a node of that cluster or a non-node
+        address, such as a load balancer, that accepts a TCP connection.
+      violated: An address or port does not match, or a required BGPPeer, address or Service is missing.
+      inconclusive: >-
+        The inventory or peer configuration could not be read, or the addresses of a connected Cilium endpoint are known
+        only to DNS.
+    remedy: >-
+      With Calico, check `regions[].route_reflectors` in the environment file, then set `peerIP` to the InternalIP of
+      the remote route reflector. With Cilium, update the Helm values `clustermesh.config.clusters[].ips` and `port`.
     layer: control
     causes: [session-loss]
 
   NET-ROUTE-008:
-    title: Every node has a route to every block that a node of another cluster owns in its pod CIDR.
+    title: Every node has a route to every IPAM block that a remote node owns in its cluster's pod CIDR.
     severity: blocker
     needs: [node-probes]
+    method:
+      observation: >-
+        Reads the IPAM blocks and every node's kernel routes, plus Cilium's BPF maps. With `cni.kind: native`, each
+        remote pod CIDR is checked instead of its blocks, and only then does the default route count.
+      met: >-
+        The longest matching route and all more specific routes are unicast routes. With native routing, they have a
+        gateway.
+      violated: A route is missing, or a route such as a blackhole discards traffic to all or part of the destination.
+      inconclusive: A node's routes, or a cluster's inventory or IPAM blocks, could not be read.
+    remedy: >-
+      Trace the route from the CNI agent on the owning node, through the route reflectors or clustermesh-apiserver, to
+      the agent on the affected node. Then inspect `ip route show table all` on that node.
     layer: fib
     per_path: true
     symptom_of: [route-loss]
@@ -70,6 +175,22 @@ requirements:
     title: The next hop of a remote pod route is the node that owns the block or hosts the address.
     severity: critical
     needs: [node-probes]
+    method:
+      observation: >-
+        Resolves each route to a remote IPAM block to its tunnel endpoint or, without encapsulation, its BGP next hop.
+        With `cni.kind: native`, reads the VPC route tables instead, except in regions whose `block_size` is 32.
+      met: >-
+        Every next hop is the block's owner. A /32 for a pod or tunnel address points to the node that hosts it, because
+        Calico can borrow addresses from another node's block.
+      violated: >-
+        A route has another next hop or points into an unallocated part of a remote pod CIDR, or the VPC has no route
+        for a node's pod CIDR.
+      inconclusive: >-
+        A node's routes, or a cluster's inventory or IPAM blocks, could not be read; a VPC could not be read; or a next
+        hop or owner is unknown.
+    remedy: >-
+      Remove static or stale routes that override the route to the block. With Calico, set `keepOriginalNextHop: true`
+      on cross-cluster BGPPeers. With native routing, point the VPC route for each pod CIDR to its node.
     layer: fib
     per_path: true
     symptom_of: [route-loss]
@@ -78,10 +199,23 @@ requirements:
     explains: [NET-UNDR-011, MESH-CP-012]
 
   NET-ROUTE-010:
-    title: Routes to remote blocks leave through the tunnel device.
+    title: Routes to remote IPAM blocks use a tunnel device of the planned type.
     severity: critical
     cni: [calico, cilium]
     needs: [node-probes]
+    method:
+      observation: >-
+        Reads the output device of every unicast route to all or part of a remote block. Not applicable if
+        `cni.encapsulation` is `none`.
+      met: The type of every output device equals `cni.encapsulation`.
+      violated: A route uses a device of another type.
+      inconclusive: >-
+        A node's routes, or a cluster's inventory or IPAM blocks, could not be read, or a device is not in the node's
+        device list.
+    remedy: >-
+      Check `cni.encapsulation` in the environment file. If the file is correct, fix the encapsulation of the remote
+      CIDR's IPPool (Calico) or `routing-mode` and `tunnel-protocol` (Cilium), and remove static routes that bypass the
+      tunnel.
     layer: encapsulation  # the route bypasses the tunnel
     per_path: true
     symptom_of: [route-loss]
@@ -93,29 +227,80 @@ requirements:
     title: Nodes have routes to all remote service CIDRs if services are routed, and to none otherwise.
     severity: critical
     needs: [node-probes]
+    method:
+      observation: >-
+        Reads every node's routes and Calico's `serviceClusterIPs`. The default route counts only for routed services
+        with `cni.kind: native`.
+      met: >-
+        With `cni.services_routed`, each cluster advertises its service CIDR and every remote node routes it to a node
+        of that cluster; with native routing, a route to a gateway suffices. Without it, nothing is advertised, no
+        unicast route lies inside a remote service CIDR, and no tunnel route covers one.
+      violated: >-
+        A routed service CIDR is not advertised, has no unicast route or has a next hop outside its cluster; or an
+        unrouted one is advertised or has a route.
+      inconclusive: >-
+        A node's routes, or a cluster's inventory or configuration, could not be read, or a next hop is unknown.
+    remedy: >-
+      Check `regions[].service_cidr` and `cni.services_routed` in the environment file. If the file is correct, check
+      `serviceClusterIPs` in BGPConfiguration/default, the IPPools for remote service CIDRs and static routes on the
+      nodes.
     layer: fib
     symptom_of: [route-loss]
     causes: [dns-failure, NET-POD-008]
 
   NET-ROUTE-012:
-    title: No node installs its own cluster's service range from BGP.
+    title: No node installs a BGP route to its own cluster's service CIDR.
     severity: normal
     cni: [calico]
     needs: [bgp, node-probes]
+    method:
+      observation: Reads the kernel routes with protocol `bird` or `bgp` on every node. The default route is ignored.
+      met: No such route overlaps `regions[].service_cidr` of the node's cluster.
+      violated: Such a route overlaps the local service CIDR.
+      inconclusive: A node's routes or a cluster's inventory could not be read.
+    remedy: >-
+      Check `regions[].service_cidr` in the environment file. If the file is correct, find the advertiser with `birdcl
+      show route all`, and check `serviceClusterIPs` and the export filter of BIRD's kernel protocol.
     layer: fib
     causes: [dns-failure, NET-POD-008]
 
   NET-ROUTE-013:
-    title: Every remote pod or routed service CIDR is a disabled pool without SNAT, encapsulated as at its origin.
+    title: Every remote pod or routed service CIDR has a disabled IPPool with matching encapsulation and no SNAT.
     severity: critical
     cni: [calico]
     needs: [bgp]
+    method:
+      observation: Reads the IPPools of every cluster. Service CIDRs are included only with `cni.services_routed`.
+      met: >-
+        Each remote CIDR has an IPPool with exactly that CIDR, `disabled: true`, `natOutgoing: false`, and the
+        encapsulation type and mode of the remote cluster's pod pool.
+      violated: >-
+        Such a pool is missing or has other settings, or there is an additional disabled pool outside the local pod
+        CIDR.
+      inconclusive: A cluster's pools or blocks could not be read, or it has no pool.
+    remedy: >-
+      Check `regions[].pod_cidr`, `service_cidr` and `cni.services_routed` in the environment file. If the file is
+      correct, create or fix the IPPool for each remote CIDR and delete obsolete disabled pools.
     layer: rib
     causes: [route-loss]
 
   NET-ROUTE-014:
-    title: The CNI applies SNAT to no remote pool, and not towards pods of another cluster.
+    title: The CNI applies SNAT neither to remote IP pools nor to traffic for pods of another cluster.
     severity: critical
+    method:
+      observation: >-
+        Reads the outgoing NAT setting of every IP pool, and each Cilium agent's masquerading settings. With Cilium or
+        native routing, listeners also report the source address of cross-cluster probes.
+      met: >-
+        Only pools inside the local pod CIDR masquerade, and listeners see pod IPs. Where masquerading is enabled,
+        remote pod CIDRs are exempt: through an IPPool with Calico, and through the tunnel or an excluded CIDR with
+        Cilium.
+      violated: A non-local pool masquerades, a remote pod CIDR is not exempt, or a listener sees a translated address.
+      inconclusive: Pools or agent settings could not be read, or required probes reported no source address.
+    remedy: >-
+      Check `regions[].pod_cidr` in the environment file. If the file is correct, exempt each remote pod CIDR from SNAT:
+      with a disabled IPPool that has `natOutgoing: false` (Calico), with `ipv4-native-routing-cidr` (Cilium), or in the
+      nodes' masquerading rules.
     layer: policy  # the packet filter applies SNAT
     symptom_of: [wrong-path]
     causes: [database-outage]
@@ -126,15 +311,42 @@ requirements:
     title: The CNI's tunnel peers cover every other region and lie in the planned node subnets.
     severity: critical
     cni: [calico, cilium]
+    method:
+      observation: >-
+        Calico: reads Felix's `externalNodesList` (`FELIX_EXTERNALNODESCIDRLIST` takes precedence) and every node's IP
+        set `cali40all-hosts-net` or `cali40all-vxlan-net`; not applicable without encapsulation. Cilium: reads every
+        agent's node list.
+      met: >-
+        Every entry lies in a `regions[].node_cidr`. Each remote node subnet is fully allowed (Calico) or contains a
+        listed node (Cilium).
+      violated: A remote node subnet is not covered, or an entry extends beyond the planned node subnets.
+      inconclusive: >-
+        The inventory, the configuration, a node list or an IP set could not be read, as with Calico's eBPF data plane.
+    remedy: >-
+      Check `regions[].node_cidr` in the environment file. If the file is correct, set `externalNodesList` in
+      FelixConfiguration/default to the remote node subnets (Calico), or compare `cilium-dbg node list` with the remote
+      CiliumNodes (Cilium).
     layer: encapsulation
     symptom_of: [route-loss]
     causes: [pod-traffic-loss]
 
   NET-ROUTE-016:
-    title: No prefix outside the plan travels between clusters.
+    title: BGP carries only planned pod and service prefixes, each originated by its own cluster.
     severity: blocker
     cni: [calico]
     needs: [bgp]
+    method:
+      observation: Runs `birdcl show route all` on every node and checks the prefix and origin AS of every BGP path.
+      met: >-
+        Each prefix originates in its cluster's AS and is an owned IPAM block, an aggregate within the pod CIDR, a
+        routed service CIDR or a /32 in it (`externalTrafficPolicy: Local`), or a pod or tunnel /32 via the node that
+        hosts it or else owns its block.
+      violated: >-
+        A path has another origin AS or any other prefix, such as a default route, a VPC CIDR or an unowned block.
+      inconclusive: A node's RIB, or a cluster's inventory or IPAM blocks, could not be read.
+    remedy: >-
+      Check `regions[].as_number`, `pod_cidr`, `service_cidr` and `cni.services_routed` in the environment file. If the
+      file is correct, withdraw the prefix at its origin and restrict the peering with a BGPFilter.
     layer: rib
     symptom_of: [route-loss]
     causes: [route-loss]
@@ -144,43 +356,109 @@ requirements:
     severity: critical
     cni: [calico, cilium]
     needs: [disruption, node-probes]
+    method:
+      observation: >-
+        Creates and deletes a pod in the first region. Calico: the pod uses a borrowed address or a new block, and the
+        FIBs of remote nodes are polled. Cilium: the ipcache of remote agents is polled. A second check cordons a node,
+        evicts a probe pod, schedules a replacement and uncordons the node, while each remote region sends ICMP and TCP
+        probes.
+      met: >-
+        Every observer converges on each change within `budgets.convergence` (30 s by default), and a pod that remains
+        on the cordoned node responds to every probe.
+      violated: An observer converges late or not at all, or a probe to the remaining pod fails.
+      inconclusive: >-
+        The control before the change failed, sampling failed, RBAC forbids the drain, the requested address was not
+        assigned, or Calico retained the empty block (`leakGracePeriod`).
+    remedy: >-
+      Check `budgets.convergence` in the environment file. If the file is correct, find the late observers in
+      `timeline.md` in the evidence, and check their CNI agents and the BGP filters or kvstore connections between the
+      clusters.
     layer: rib
     symptom_of: [route-loss]
     causes: [slow-convergence]
     depends_on: [NET-POD-001]
 
   NET-ROUTE-018:
-    title: While all peerings are up, the best path to a remote cluster is the direct one.
+    title: Between clusters with an Established BGP session, the best paths are direct.
     severity: normal
     cni: [calico]
     needs: [bgp]
+    method:
+      observation: >-
+        Reads every node's best BGP paths to remote IPAM blocks and service CIDRs. Cluster pairs without an Established
+        session are skipped, because a transit path is then the intended failover.
+      met: Every AS path has length 1.
+      violated: An AS path has another length.
+      inconclusive: >-
+        A node's RIB, or a cluster's inventory or IPAM blocks, could not be read, or there is no path to examine.
+    remedy: >-
+      Compare the paths with `birdcl show route all` on the route reflector. Remove the filter, local preference or AS
+      path prepending that penalizes the direct route.
     layer: rib
     symptom_of: [route-loss]
     causes: [wrong-path]
 
   NET-ROUTE-019:
-    title: Every agent knows every node of the other clusters.
+    title: Every Cilium agent lists every remote node with its current address and pod CIDRs.
     severity: critical
     cni: [cilium]
     needs: [tunnel-map]
+    method:
+      observation: Compares `cilium-dbg node list` on every node with the nodes and pod CIDRs of all clusters.
+      met: Every remote node is listed under its cluster name, with its InternalIP and all its pod CIDRs.
+      violated: >-
+        A node or pod CIDR is missing, an address differs, or an entry refers to a deleted node or an unplanned cluster.
+      inconclusive: An agent's node list, or a cluster's inventory or pod CIDRs, could not be read.
+    remedy: >-
+      Check `regions[].cluster_name` in the environment file. If the file is correct, compare `cilium-dbg node list` on
+      the affected node with the remote CiliumNodes, and check the logs of the remote clustermesh-apiserver.
     layer: rib
     symptom_of: [route-loss]
     causes: [route-loss]
 
   NET-ROUTE-020:
-    title: Identities of the other clusters are known, with the name of their cluster.
+    title: Every Cilium agent has the security identities of all clusters, under the correct cluster name.
     severity: normal
     cni: [cilium]
     needs: [federation]
+    method:
+      observation: >-
+        Lists every agent's security identities by cluster and compares them with those on that cluster's own agents.
+      met: Every agent has all identities of every cluster, and their numbers lie in the range of the cluster's id.
+      violated: >-
+        An agent lacks some or all identities of a cluster, a number is out of range, or an identity names an unplanned
+        cluster.
+      inconclusive: >-
+        The inventory or an agent's identities could not be read, or an agent lists fewer than another and no second
+        reading confirms it.
+    remedy: >-
+      Check `regions[].cluster_name` and `cluster_id` in the environment file. If the file is correct, compare
+      `cilium-dbg identity list` on the affected node and in the remote cluster, and restart an agent that missed
+      updates.
     layer: rib
     symptom_of: [route-loss]
     causes: [database-outage, cross-region-flows-denied, NET-POL-016]
 
   NET-ROUTE-021:
-    title: Routes come back by themselves after the routing agent of a node restarts.
+    title: Sessions and routes recover automatically after a node's CNI agent restarts.
     severity: critical
     cni: [calico, cilium]
     needs: [disruption, node-probes]
+    method:
+      observation: >-
+        Deletes the calico-node or Cilium agent pod on one node of the first region and waits for its replacement. Then
+        polls its BGP sessions or kvstore connections, its routes to remote blocks, and the remote nodes' routes to its
+        blocks.
+      met: >-
+        Within `budgets.convergence` (30 s by default) after the new pod is running, all peers are synchronized and all
+        routes are present.
+      violated: A session or route recovers late or not at all.
+      inconclusive: >-
+        Sessions or routes were missing before the restart, the pod was not replaced within the budget, or sampling
+        failed.
+    remedy: >-
+      Check `budgets.convergence` in the environment file. If the file is correct, check the logs of the new agent pod
+      for rejected connections and for configuration or credentials that changed since its previous start.
     layer: session
     symptom_of: [route-loss]
     causes: [route-loss]

@@ -1,4 +1,4 @@
-"""Route exchange: who speaks with whom."""
+"""Check cluster identifiers, route reflectors and BGP sessions."""
 
 import pytest
 
@@ -14,12 +14,12 @@ from analysis.routing.cluster_id import judge_identities
 
 
 @pytest.mark.requirement("NET-ROUTE-001")
-def test_clusters_have_identities_of_their_own(plan, facts, require):
+def test_cluster_identifiers_are_unique(plan, facts, require):
     require(judge_identities(plan, facts.configuration))
 
 
 @pytest.mark.requirement("NET-ROUTE-002")
-def test_full_mesh_is_off(plan, facts, require):
+def test_full_mesh_is_disabled(plan, facts, require):
     require(judge_full_mesh_off(plan, facts.configuration, facts.routing))
 
 
@@ -36,17 +36,17 @@ def test_reflectors_are_redundant(plan, facts, require):
 
 @pytest.mark.needs("bgp")
 @pytest.mark.requirement("NET-ROUTE-005")
-def test_nodes_are_in_session_with_their_reflectors(plan, facts, require):
+def test_ibgp_sessions_are_established(plan, facts, require):
     require(judge_internal_sessions(plan, facts.inventory, facts.configuration, facts.routing))
 
 
 @pytest.mark.needs("bgp")
 @pytest.mark.requirement("NET-ROUTE-006")
-def test_reflectors_are_in_session_with_other_clusters(plan, facts, require):
+def test_ebgp_sessions_are_established(plan, facts, require):
     require(judge_external_sessions(plan, facts.inventory, facts.configuration, facts.routing))
 
 
 @pytest.mark.needs("bgp")
 @pytest.mark.requirement("NET-ROUTE-007")
-def test_peerings_name_present_addresses(plan, facts, require):
+def test_peer_ips_are_current(plan, facts, require):
     require(judge_peer_addresses(plan, facts.inventory, facts.configuration))

@@ -1,4 +1,4 @@
-"""Route exchange: changes are known everywhere in time, and routes come back by themselves."""
+"""Check route convergence after pod creation and deletion, a node drain and a CNI agent restart."""
 
 import time
 from datetime import timedelta
@@ -14,30 +14,29 @@ from analysis.routing.expected import remote_blocks
 from scenarios.control_plane_outage import knows_address
 
 BOOKKEEPING = timedelta(seconds=5)
-"""How long a cluster may take to note that a block was claimed, and whether it gives up an empty one."""
+"""The time allowed for Calico IPAM to record or release a block affinity."""
 
 
 @pytest.mark.disruptive
 @pytest.mark.needs("bgp")
 @pytest.mark.requirement("NET-ROUTE-017")
-def test_routes_come_and_go_everywhere_in_time(plan, facts, churn, evidence, require):
+def test_routes_converge_within_budget(plan, facts, churn, evidence, require):
     region, budget = plan.regions[0], plan.budgets.convergence
     observers = churn.standing(on_host=True, outside=region.name)
     addressing = churn.addressing()
-    known = [block.cidr for block in addressing.blocks if block.region == region.name and block.node]
-    if churn.in_order(region.name, observers, churn.holds_routes(known), what=f"the routes to {region.name}"):
+    cidrs = [block.cidr for block in addressing.blocks if block.region == region.name and block.node]
+    if churn.in_order(region.name, observers, churn.holds_routes(cidrs), what=f"the routes to {region.name}"):
         if borrowed := borrowable_address(region, facts.inventory, addressing):
             borrow_and_return(churn, *borrowed, observers, budget)
         elif spare := spare_block(region, addressing):
             claim_and_release(churn, churn.standing(on_host=True, inside=region.name)[-1], spare, observers, budget)
         else:
-            churn.miss(region.name, "a new block", f"every block of {region.pod_cidr} is taken")
+            churn.miss(region.name, "a new block", f"every block of {region.pod_cidr} is allocated")
 
     churn.keep(evidence)
     require(
         judge_followed(
-            f"a new route is on every node of the other clusters within {budget.total_seconds():g} s, "
-            "and a withdrawn one is gone within it",
+            f"a route advertisement and its withdrawal each reach all remote nodes within {budget.total_seconds():g} s",
             churn.history,
         )
     )
@@ -58,47 +57,46 @@ def borrow_and_return(churn, node, address, observers, budget):
 
 
 def claim_and_release(churn, host, block, observers, budget):
-    """A node claims a block for a pod and gives it up again; the observers look on."""
+    """Run a pod in an unallocated block, and time the block's advertisement and withdrawal."""
     since = time.monotonic()
     pod = churn.start(host.region, host.node, address=block[1])
     if churn.block_is(block, owned=True, within=BOOKKEEPING):
-        cause = f"{host.node} does not announce it, or a filter on the way drops it"
+        cause = f"{host.node} does not advertise it, or a BGP filter drops it"
         churn.follow(
             str(block), observers, churn.holds_routes([block]), appears=True, budget=budget, cause=cause, since=since
         )
     else:
-        churn.miss(host.region, f"block {block}", "no node claimed it for the address that was asked for")
+        churn.miss(host.region, f"block {block}", "no node claimed the block of the requested pod IP")
     churn.stop(pod)
     if churn.block_is(block, owned=False, within=BOOKKEEPING):
-        cause = f"{host.node} goes on announcing it, or its withdrawal was lost"
+        cause = f"{host.node} still advertises it, or its withdrawal was lost"
         churn.follow(str(block), observers, churn.holds_routes([block]), appears=False, budget=budget, cause=cause)
     else:
-        reason = f"{host.node} keeps the empty block until Calico's leakGracePeriod is over (15 minutes by default)"
+        reason = f"{host.node} keeps the empty block until Calico's leakGracePeriod expires (15 minutes by default)"
         churn.miss(host.region, f"the withdrawal of {block}", reason)
 
 
 @pytest.mark.disruptive
 @pytest.mark.needs("tunnel-map")
 @pytest.mark.requirement("NET-ROUTE-017")
-def test_addresses_come_and_go_everywhere_in_time(plan, churn, evidence, require):
+def test_ipcache_converges_within_budget(plan, churn, evidence, require):
     region, budget = plan.regions[0], plan.budgets.convergence
-    neighbour = churn.standing(on_host=False, inside=region.name)[-1]
+    existing = churn.standing(on_host=False, inside=region.name)[-1]
     observers = churn.standing(on_host=False, outside=region.name)
-    what = f"the pod {neighbour.address}"
-    if churn.in_order(region.name, observers, knows_address(neighbour.address), what=what):
-        pod = churn.start(region.name, neighbour.node)
-        subject, look = f"the address {pod.address} of a pod on {pod.node}", knows_address(pod.address)
-        cause = f"it did not come into the store of {region.name}, or the agent does not follow that store"
-        churn.follow(subject, observers, look, appears=True, budget=budget, cause=cause)
+    control = f"the pod {existing.address}"
+    if churn.in_order(region.name, observers, knows_address(existing.address), what=control):
+        pod = churn.start(region.name, existing.node)
+        subject, condition = f"the address {pod.address} of a pod on {pod.node}", knows_address(pod.address)
+        cause = f"the IP was not written to the kvstore of {region.name}, or the agent does not watch that kvstore"
+        churn.follow(subject, observers, condition, appears=True, budget=budget, cause=cause)
         churn.stop(pod)
-        cause = f"it stayed in the store of {region.name}, or the agent did not hear of its end"
-        churn.follow(subject, observers, look, appears=False, budget=budget, cause=cause)
+        cause = f"the IP remains in the kvstore of {region.name}, or the agent missed the deletion"
+        churn.follow(subject, observers, condition, appears=False, budget=budget, cause=cause)
 
     churn.keep(evidence)
     require(
         judge_followed(
-            f"the address of a new pod is known to agents of the other clusters within {budget.total_seconds():g} s, "
-            "and that of a removed pod is forgotten within it",
+            f"remote agents learn a new pod IP, and its removal, within {budget.total_seconds():g} s each",
             churn.history,
         )
     )
@@ -106,78 +104,78 @@ def test_addresses_come_and_go_everywhere_in_time(plan, churn, evidence, require
 
 @pytest.mark.disruptive
 @pytest.mark.requirement("NET-ROUTE-017")
-def test_a_drained_node_stays_in_the_mesh(plan, churn, drain, evidence, require):
+def test_drained_node_stays_reachable(plan, churn, drain, evidence, require):
     budget = plan.budgets.convergence
-    promise = (
-        f"a pod evicted from a drained node falls silent within {budget.total_seconds():g} s, and one elsewhere in its "
-        "place is reached within it; pods that stay answer all the time"
+    expected = (
+        f"an evicted pod becomes unreachable, and its replacement reachable, within {budget.total_seconds():g} s each; "
+        "pods that remain on the drained node stay reachable"
     )
     region = next((region for region in plan.regions if region.node_count > 1), None)
     if region is None:
-        require(not_applicable(promise, "no cluster has a second node that pods could go to"))
+        require(not_applicable(expected, "every cluster has a single node"))
         return
-    stays = churn.standing(on_host=False, inside=region.name)[-1]
+    remaining = churn.standing(on_host=False, inside=region.name)[-1]
     observers = churn.lookouts(outside=region.name)
-    what = f"pod {stays.address}, which stays on {stays.node}"
-    if drain.is_allowed(stays) and churn.in_order(region.name, observers, churn.answers(stays), what=what):
-        cause = f"{stays.node} was taken out of the mesh as soon as it got no new pods"
-        with churn.watching([(what, observers, churn.answers(stays))], cause=cause):
-            drain_and_give_back(churn, drain, region.name, stays.node, observers, budget)
+    control = f"pod {remaining.address}, which stays on {remaining.node}"
+    if drain.is_allowed(remaining) and churn.in_order(region.name, observers, churn.answers(remaining), what=control):
+        cause = f"{remaining.node} was removed from the mesh when it was cordoned"
+        with churn.watching([(control, observers, churn.answers(remaining))], cause=cause):
+            drain_and_give_back(churn, drain, region.name, remaining.node, observers, budget)
 
     churn.keep(evidence)
-    require(judge_followed(promise, churn.history))
+    require(judge_followed(expected, churn.history))
 
 
 def drain_and_give_back(churn, drain, region, node, observers, budget):
-    """A pod is evicted from a node, another one gets a place elsewhere, and the next one on the node again."""
-    leaves = churn.start(region, node)
-    subject = f"pod {leaves.address} on {node}"
-    churn.follow(subject, observers, churn.answers(leaves), appears=True, budget=budget)
+    """Cordon a node, evict a pod and schedule a replacement; then uncordon the node and schedule a pod on it."""
+    evicted = churn.start(region, node)
+    subject = f"pod {evicted.address} on {node}"
+    churn.follow(subject, observers, churn.answers(evicted), appears=True, budget=budget)
     with drain.cordoned(region, node):
-        churn.stop(leaves, evicted=True)
-        cause = "its device or route was left behind"
-        churn.follow(subject, observers, churn.still_answers(leaves), appears=False, budget=budget, cause=cause)
-        moved = drain.place(region)
-        if moved.node == node:
-            churn.miss(region, f"{node}, drained", "the scheduler placed a pod there all the same")
-        subject = f"pod {moved.address} in its place on {moved.node}"
-        churn.follow(subject, observers, churn.answers(moved), appears=True, budget=budget)
-    returned = drain.place(region, node)
-    subject = f"pod {returned.address} on {node}, in use again"
-    churn.follow(subject, observers, churn.answers(returned), appears=True, budget=budget)
+        churn.stop(evicted, evicted=True)
+        cause = "the pod's interface or route was not deleted"
+        churn.follow(subject, observers, churn.still_answers(evicted), appears=False, budget=budget, cause=cause)
+        replacement = drain.place(region)
+        if replacement.node == node:
+            churn.miss(region, f"{node}, drained", "the scheduler placed a pod on the cordoned node")
+        subject = f"replacement pod {replacement.address} on {replacement.node}"
+        churn.follow(subject, observers, churn.answers(replacement), appears=True, budget=budget)
+    new_pod = drain.place(region, node)
+    subject = f"pod {new_pod.address} on {node} after uncordon"
+    churn.follow(subject, observers, churn.answers(new_pod), appears=True, budget=budget)
 
 
 @pytest.mark.disruptive
 @pytest.mark.requirement("NET-ROUTE-021")
-def test_routes_come_back_after_the_agent_restarts(plan, facts, churn, evidence, require):
+def test_routes_recover_after_agent_restart(plan, facts, churn, evidence, require):
     region, budget = plan.regions[0], plan.budgets.convergence
     host = churn.standing(on_host=True, inside=region.name)[-1]
     observers = churn.standing(on_host=True, outside=region.name)
-    to_others = [block.cidr for block in remote_blocks(plan, facts.inventory, facts.addressing)[region.name]]
-    to_node = [
+    outbound = [block.cidr for block in remote_blocks(plan, facts.inventory, facts.addressing)[region.name]]
+    inbound = [
         block.cidr for block in facts.addressing.blocks if (block.region, block.node) == (region.name, host.node)
     ]
 
-    refused = "those whom it learns routes from do not let it in again"
-    changed = "what it reads when it starts is not what it ran with before"
+    refused = "the peers do not accept the restarted agent's connections"
+    changed = "the agent loaded a different configuration on restart"
     expected = (
         (f"sessions of the routing agent of {host.node}", [host], churn.is_in_session(), refused, None),
-        (f"routes of {host.node} to the other clusters", [host], churn.holds_routes(to_others), changed, Layer.RIB),
-        (f"routes of the other clusters to {host.node}", observers, churn.holds_routes(to_node), changed, Layer.RIB),
+        (f"routes of {host.node} to the other clusters", [host], churn.holds_routes(outbound), changed, Layer.RIB),
+        (f"routes of the other clusters to {host.node}", observers, churn.holds_routes(inbound), changed, Layer.RIB),
     )
-    if all(churn.in_order(region.name, watching, look, what=subject) for subject, watching, look, *_ in expected):
+    if all(churn.in_order(region.name, pods, condition, what=subject) for subject, pods, condition, *_ in expected):
         churn.restart_routing_agent(region.name, host.node, within=budget)
         restarted = time.monotonic()
-        for subject, watching, look, cause, layer in expected:
+        for subject, pods, condition, cause, layer in expected:
             churn.follow(
-                subject, watching, look, appears=True, budget=budget, cause=cause, layer=layer, since=restarted
+                subject, pods, condition, appears=True, budget=budget, cause=cause, layer=layer, since=restarted
             )
 
     churn.keep(evidence)
     require(
         judge_followed(
             f"within {budget.total_seconds():g} s after the routing agent of {host.node} restarted, "
-            "it is in session again, the node has its routes, and the others have theirs to it",
+            "its sessions and the routes from and to the node are restored",
             churn.history,
         )
     )

@@ -1,4 +1,4 @@
-"""Route exchange: what travels between clusters, and which way."""
+"""Check BGP for leaked prefixes and transit paths."""
 
 import pytest
 

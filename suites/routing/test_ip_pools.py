@@ -1,4 +1,4 @@
-"""Route exchange: what a cluster was told of the ranges of the others."""
+"""Check IP pools for remote CIDRs, SNAT exemptions and allowed tunnel sources."""
 
 import pytest
 
@@ -7,12 +7,12 @@ from analysis.routing.ip_pools import judge_masquerading, judge_outgoing_nat, ju
 
 
 @pytest.mark.requirement("NET-ROUTE-013")
-def test_remote_ranges_are_disabled_pools(plan, facts, require):
+def test_remote_cidrs_have_disabled_pools(plan, facts, require):
     require(judge_remote_pools(plan, facts.addressing))
 
 
 @pytest.mark.requirement("NET-ROUTE-014")
-def test_only_the_own_pool_masquerades(plan, facts, require):
+def test_only_local_pools_masquerade(plan, facts, require):
     require(judge_outgoing_nat(plan, facts.addressing))
 
 

@@ -1,4 +1,4 @@
-"""Route exchange: how nodes forward to the other clusters."""
+"""Check each node's routes to remote pod and service CIDRs."""
 
 import pytest
 
@@ -18,7 +18,7 @@ def test_nodes_have_routes_to_all_remote_blocks(plan, facts, require):
 
 
 @pytest.mark.requirement("NET-ROUTE-009")
-def test_next_hop_is_the_owner_of_the_block(plan, facts, require):
+def test_next_hop_is_block_owner(plan, facts, require):
     require(judge_next_hops(plan, facts.inventory, facts.addressing, facts.forwarding, facts.routing))
 
 
@@ -33,11 +33,11 @@ def test_nodes_have_routes_to_remote_services(plan, facts, require):
 
 
 @pytest.mark.requirement("NET-ROUTE-012")
-def test_own_services_are_not_taken_from_bgp(plan, facts, require):
+def test_local_service_cidr_has_no_bgp_route(plan, facts, require):
     require(judge_own_services_kept_out(plan, facts.inventory, facts.forwarding))
 
 
 @pytest.mark.needs("native-routing", "cloud-network")
 @pytest.mark.requirement("NET-ROUTE-009")
-def test_the_vpc_routes_each_pod_cidr_to_its_node(plan, facts, require):
+def test_vpc_routes_pod_cidrs_to_nodes(plan, facts, require):
     require(judge_pod_cidr_routes(plan, facts.inventory, facts.addressing, facts.networks))

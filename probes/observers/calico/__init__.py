@@ -1,4 +1,4 @@
-"""Observers of what Calico does: pools and peerings, BIRD's sessions and routes, Felix's sets, who follows whom."""
+"""Observers for Calico: IPAM, BGP configuration, BIRD state, Felix IP sets, component health and federation."""
 
 from __future__ import annotations
 
@@ -23,4 +23,4 @@ OBSERVERS: Mapping[str, Observer] = MappingProxyType(
         "federation": observe_federation,
     }
 )
-"""By the name that the family has in the fact store."""
+"""Observers by fact family."""

@@ -1,4 +1,4 @@
-"""Pools and blocks of pod addresses, from Calico's IPAM objects."""
+"""Read IP pools and IPAM blocks from Calico's custom resources."""
 
 from __future__ import annotations
 
@@ -21,8 +21,10 @@ def observe_addressing(mesh: Mesh, _probe_set: ProbeSet) -> Addressing:
     return joined(
         Addressing,
         (
-            Addressing((), (), (Gap(region, "pools and blocks", str(seen)),)) if isinstance(seen, ProbeError) else seen
-            for region, seen in mesh.each_region(_observe)
+            Addressing((), (), (Gap(region, "pools and blocks", str(result)),))
+            if isinstance(result, ProbeError)
+            else result
+            for region, result in mesh.each_region(_observe)
         ),
     )
 
@@ -30,19 +32,19 @@ def observe_addressing(mesh: Mesh, _probe_set: ProbeSet) -> Addressing:
 def _observe(cluster: Cluster) -> Addressing:
     group = calico_group(cluster)
     gaps: list[Gap] = []
-    listed: dict[str, list[KubeObject]] = {}
+    objects: dict[str, list[KubeObject]] = {}
     for plural in ("ippools", "ipamblocks", "blockaffinities"):
         try:
-            listed[plural] = calico_objects(cluster, group, plural)
+            objects[plural] = calico_objects(cluster, group, plural)
         except ProbeError as error:
             gaps.append(Gap(cluster.region, plural, str(error)))
-    pools = [pool for item in listed.get("ippools", ()) if (pool := read_pool(cluster.region, item))]
-    blocks = read_blocks(cluster.region, listed.get("ipamblocks", []), listed.get("blockaffinities"))
+    pools = [pool for item in objects.get("ippools", ()) if (pool := read_pool(cluster.region, item))]
+    blocks = read_blocks(cluster.region, objects.get("ipamblocks", []), objects.get("blockaffinities"))
     return Addressing(tuple(pools), blocks, tuple(gaps))
 
 
 def read_pool(region: str, item: KubeObject) -> Pool | None:
-    """An IPPool with its defaults filled in; None for IPv6."""
+    """Parse an IPPool and apply Calico's defaults; None for IPv6."""
     spec = item["spec"]
     if ":" in spec["cidr"]:
         return None
@@ -63,19 +65,16 @@ def read_pool(region: str, item: KubeObject) -> Pool | None:
 
 
 def read_blocks(region: str, blocks: list[KubeObject], affinities: list[KubeObject] | None) -> tuple[Block, ...]:
-    """Blocks and who owns them, by both objects that say so: an owner that only one of them names is not left out.
+    """Merge IPAMBlock and BlockAffinity objects into one IPv4 block per (CIDR, owner) that either names.
 
-    Args:
-        region: the cluster's.
-        blocks: IPAMBlock objects.
-        affinities: BlockAffinity objects; None when they could not be read, and no block is called unconfirmed then.
+    `affinities` is None if they could not be listed. All blocks then count as confirmed.
     """
     claims: dict[tuple[IPv4Network, str], bool] = {}
     for item in affinities or ():
         spec = item["spec"]
         if ":" not in spec["cidr"] and str(spec.get("deleted", "false")).lower() != "true":
             claims[IPv4Network(spec["cidr"]), spec["node"]] = spec.get("state") in (None, "", "confirmed")
-    found: list[Block] = []
+    merged: list[Block] = []
     for item in blocks:
         spec = item["spec"]
         if ":" in spec["cidr"] or spec.get("deleted"):
@@ -84,7 +83,7 @@ def read_blocks(region: str, blocks: list[KubeObject], affinities: list[KubeObje
         kind, _, owner = (spec.get("affinity") or "").partition(":")
         node = owner if kind == "host" else None
         confirmed = node is None or affinities is None or claims.pop((cidr, node), False)
-        used = [place for place, holder in enumerate(spec.get("allocations") or ()) if holder is not None]
-        found.append(Block(region, cidr, node, confirmed, tuple(cidr[place] for place in used)))
-    found += (Block(region, cidr, node, confirmed) for (cidr, node), confirmed in claims.items())
-    return tuple(found)
+        used = [ordinal for ordinal, allocation in enumerate(spec.get("allocations") or ()) if allocation is not None]
+        merged.append(Block(region, cidr, node, confirmed, tuple(cidr[ordinal] for ordinal in used)))
+    merged += (Block(region, cidr, node, confirmed) for (cidr, node), confirmed in claims.items())
+    return tuple(merged)

@@ -1,4 +1,4 @@
-"""What the clusters were told about each other: Calico's BGP objects, node annotations and Felix's parameters."""
+"""Read Calico's cross-cluster configuration: BGPConfiguration, BGPPeers, node annotations and Felix settings."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ TUNNEL_SOURCES_VARIABLE = "FELIX_EXTERNALNODESCIDRLIST"
 
 
 def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration:
-    """Read the identity, the node overrides, the peerings and the forwards of DNS of every region."""
+    """Read the BGP settings, node overrides, BGPPeers and DNS forwarders of every region."""
     identities: list[ClusterIdentity] = []
     overrides: list[NodeOverride] = []
     peerings: list[Peering] = []
     gaps: list[Gap] = []
-    for region, seen in mesh.each_region(_observe):
-        if isinstance(seen, ProbeError):
-            gaps.append(Gap(region, "mesh configuration", str(seen)))
+    for region, result in mesh.each_region(_observe):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap(region, "mesh configuration", str(result)))
             continue
-        identities += seen.identities
-        overrides += seen.node_overrides
-        peerings += seen.peerings
+        identities += result.identities
+        overrides += result.node_overrides
+        peerings += result.peerings
     forwards, dns_gaps = observe_forwards(mesh)
     return MeshConfiguration(tuple(identities), tuple(overrides), tuple(peerings), forwards, (*gaps, *dns_gaps))
 
@@ -50,16 +50,13 @@ def _observe(cluster: Cluster) -> MeshConfiguration:
 
 
 def read_identity(region: str, bgp: KubeObject, felix: KubeObject, environment: dict[str, str]) -> ClusterIdentity:
-    """The cluster's identity.
+    """Parse the cluster-wide settings and apply Calico's defaults.
 
-    Args:
-        region: the cluster's.
-        bgp: the `spec` of BGPConfiguration/default, {} when there is none.
-        felix: the `spec` of FelixConfiguration/default, {} when there is none.
-        environment: calico-node's FELIX_ variables, which win over the object.
+    `bgp` and `felix` are the specs of the default BGPConfiguration and FelixConfiguration ({} if absent). `environment`
+    holds calico-node's FELIX_ variables, which take precedence.
     """
-    listed = environment.get(TUNNEL_SOURCES_VARIABLE)
-    sources = listed.split(",") if listed else felix.get("externalNodesList") or []
+    override = environment.get(TUNNEL_SOURCES_VARIABLE)
+    sources = override.split(",") if override else felix.get("externalNodesList") or []
     services = [entry["cidr"] for entry in bgp.get("serviceClusterIPs") or ()]
     return ClusterIdentity(
         region=region,
@@ -71,16 +68,16 @@ def read_identity(region: str, bgp: KubeObject, felix: KubeObject, environment: 
 
 
 def read_override(region: str, node: KubeObject) -> NodeOverride | None:
-    """What the node's annotations say differently from its cluster; None when nothing."""
+    """Parse a node's ASN and route reflector annotations; None if it has neither."""
     annotations = node["metadata"].get("annotations") or {}
-    own_as, cluster_id = as_number(annotations.get(AS_ANNOTATION)), annotations.get(REFLECTOR_ANNOTATION)
-    if own_as is None and not cluster_id:
+    asn, cluster_id = as_number(annotations.get(AS_ANNOTATION)), annotations.get(REFLECTOR_ANNOTATION)
+    if asn is None and not cluster_id:
         return None
-    return NodeOverride(region, node["metadata"]["name"], own_as, cluster_id)
+    return NodeOverride(region, node["metadata"]["name"], asn, cluster_id)
 
 
 def read_peering(region: str, item: KubeObject) -> Peering:
-    """A BGPPeer object. A port behind the peer's address is left out."""
+    """Parse a BGPPeer, dropping any port in `peerIP`."""
     spec = item["spec"]
     peer = (spec.get("peerIP") or "").strip()
     address = peer.rsplit(":", 1)[0] if peer.count(":") == 1 else peer
@@ -98,7 +95,7 @@ def read_peering(region: str, item: KubeObject) -> Peering:
 
 
 def as_number(value: object) -> int | None:
-    """An AS number as Calico writes it: a number, its text, or the dotted form of RFC 5396; 0 and nothing are None."""
+    """Parse an ASN in asplain or asdot notation (RFC 5396); None if it is 0 or unset."""
     text = str(value or "").strip()
     if "." in text:
         high, low = text.split(".")
@@ -107,14 +104,14 @@ def as_number(value: object) -> int | None:
 
 
 def felix_environment(pods: list[KubeObject]) -> dict[str, str]:
-    """The FELIX_ variables of calico-node, upper case; all its pods are made from one template."""
-    found: dict[str, str] = {}
+    """Return calico-node's FELIX_ variables by uppercase name. One pod represents the DaemonSet."""
+    variables: dict[str, str] = {}
     for pod in pods[:1]:
         for container in pod["spec"]["containers"]:
             for variable in container.get("env") or ():
                 if variable["name"].upper().startswith("FELIX_") and "value" in variable:
-                    found[variable["name"].upper()] = variable["value"]
-    return found
+                    variables[variable["name"].upper()] = variable["value"]
+    return variables
 
 
 def _named_default(items: list[KubeObject]) -> KubeObject:

@@ -1,4 +1,4 @@
-"""FIB, devices and address sets of every node, as its kernel has them."""
+"""Read each Calico node's FIB, network devices and Felix IP sets."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from probes.runtime.probe_pods import ProbeSet
 WITHIN = timedelta(seconds=20)
 SET_PREFIX = "cali40"
 SETS_COMMAND = ["/bin/sh", "-c", "ipset save 2>/dev/null; nft -j list sets 2>/dev/null; true"]
-"""Felix keeps its sets in one place or the other, by the mode it runs in; the empty one says nothing."""
+"""Felix uses either ipset or nftables, depending on its mode, so one of the commands may fail."""
 
 
 def observe_forwarding(mesh: Mesh, probe_set: ProbeSet) -> Forwarding:
-    """Read the kernels' tables through the probes on the hosts, and Felix's sets in calico-node."""
+    """Read routes and devices through the host network probe pods, and IP sets by exec in calico-node."""
     kernels = observe_kernels(mesh, probe_set)
     sets, gaps = _filter_sets(mesh)
     return replace(kernels, filter_sets=tuple(sets), gaps=(*kernels.gaps, *gaps))
@@ -34,44 +34,44 @@ def _filter_sets(mesh: Mesh) -> tuple[list[FilterSet], list[Gap]]:
     sets: list[FilterSet] = []
     gaps: list[Gap] = []
     pods: list[tuple[str, KubeObject]] = []
-    for region, found in mesh.each_region(calico_node_pods):
-        if isinstance(found, ProbeError):
-            gaps.append(Gap(region, "address sets of the packet filter", str(found)))
+    for region, result in mesh.each_region(calico_node_pods):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap(region, "Felix IP sets", str(result)))
         else:
-            pods += ((region, pod) for pod in found)
+            pods += ((region, pod) for pod in result)
 
-    def ask(cluster: Cluster, item: tuple[str, KubeObject]) -> str:
+    def dump_sets(cluster: Cluster, item: tuple[str, KubeObject]) -> str:
         metadata = item[1]["metadata"]
         completed = cluster.exec(
             metadata["namespace"], metadata["name"], SETS_COMMAND, within=WITHIN, container=CONTAINER
         )
         return completed.stdout.decode("utf-8", "replace")
 
-    for (region, pod), told in mesh.each(pods, lambda item: item[0], ask):
+    for (region, pod), output in mesh.each(pods, lambda item: item[0], dump_sets):
         node = pod["spec"]["nodeName"]
-        subject = f"node {node}: address sets of the packet filter"
-        if isinstance(told, ProbeError):
-            gaps.append(Gap(region, subject, str(told)))
+        subject = f"node {node}: Felix IP sets"
+        if isinstance(output, ProbeError):
+            gaps.append(Gap(region, subject, str(output)))
             continue
         try:
-            found_sets = [FilterSet(region, node, name, members) for name, members in read_sets(told)]
+            node_sets = [FilterSet(region, node, name, members) for name, members in read_sets(output)]
         except (ValueError, KeyError, TypeError) as error:
-            gaps.append(Gap(region, subject, f"the answer is not understood: {error}"))
+            gaps.append(Gap(region, subject, f"cannot parse the ipset or nft output: {error}"))
             continue
-        if not found_sets:
+        if not node_sets:
             gaps.append(Gap(region, subject, f"no set named {SET_PREFIX}… in ipset or nftables"))
-        sets += found_sets
+        sets += node_sets
     return sets, gaps
 
 
-def read_sets(told: str) -> list[tuple[str, tuple[IPv4Network, ...]]]:
-    """Calico's IPv4 sets in what `ipset save` and `nft -j list sets` print, one after the other.
+def read_sets(output: str) -> list[tuple[str, tuple[IPv4Network, ...]]]:
+    """Return (name, members) of Calico's IPv4 sets in the concatenated output of `ipset save` and `nft -j list sets`.
 
     Raises:
-        ValueError: an address or the JSON is not understood.
+        ValueError: an address or the JSON is malformed.
     """
     members: dict[str, list[IPv4Network]] = {}
-    for line in told.splitlines():
+    for line in output.splitlines():
         words = line.split()
         if words[:1] == ["create"] and words[1].startswith(SET_PREFIX):
             members.setdefault(words[1], [])
@@ -79,15 +79,15 @@ def read_sets(told: str) -> list[tuple[str, tuple[IPv4Network, ...]]]:
             members[words[1]].append(IPv4Network(words[2]))
         elif line.startswith("{"):
             for item in json.loads(line).get("nftables", ()):
-                found = item.get("set") or {}
-                if str(found.get("name", "")).startswith(SET_PREFIX):
-                    networks = (_nft_networks(element) for element in found.get("elem") or ())
-                    members.setdefault(found["name"], []).extend(network for many in networks for network in many)
+                nft_set = item.get("set") or {}
+                if str(nft_set.get("name", "")).startswith(SET_PREFIX):
+                    networks = (_nft_networks(element) for element in nft_set.get("elem") or ())
+                    members.setdefault(nft_set["name"], []).extend(network for group in networks for network in group)
     return [(name, tuple(networks)) for name, networks in members.items()]
 
 
 def _nft_networks(element: Any) -> Iterable[IPv4Network]:
-    """An element of a set: an address, a prefix, a range, or one of these with options around it."""
+    """Convert an nftables set element (address, prefix or range, optionally wrapped in `elem`) to CIDRs."""
     if isinstance(element, str):
         return [IPv4Network(element)]
     if "elem" in element:
@@ -97,4 +97,4 @@ def _nft_networks(element: Any) -> Iterable[IPv4Network]:
     if "range" in element:
         first, last = element["range"]
         return summarize_address_range(IPv4Address(first), IPv4Address(last))
-    return []  # a concatenation: no set of plain addresses
+    return []  # a concatenation, such as address . port

@@ -1,4 +1,4 @@
-"""BGP sessions and RIB, as the routing daemon of every node tells them."""
+"""Read BGP sessions and the RIB from BIRD in every calico-node pod."""
 
 from __future__ import annotations
 
@@ -15,45 +15,44 @@ from probes.runtime.probe_pods import ProbePod, ProbeSet
 SEPARATOR = "--- routes ---"
 _CLIENT = "birdcl -r -s /var/run/calico/bird.ctl show"
 COMMAND = ["/bin/sh", "-c", f"{_CLIENT} protocols all && echo '{SEPARATOR}' && {_CLIENT} route all"]
-"""Both questions in one exec: what they answer is of one moment. Nothing in it comes from outside."""
+"""A single exec keeps the two listings close in time. The shell command contains no external input."""
 
 WITHIN = timedelta(seconds=20)
 
 
 def observe_routing(mesh: Mesh, _probe_set: ProbeSet) -> Routing:
-    """Ask BIRD in every calico-node pod for its protocols and routes."""
+    """Run birdcl on every node. A failed exec or unparsable output becomes a gap for that node."""
     sessions: list[Session] = []
     routes: list[RibRoute] = []
     gaps: list[Gap] = []
     pods: list[tuple[str, KubeObject]] = []
-    for region, found in mesh.each_region(calico_node_pods):
-        if isinstance(found, ProbeError):
-            gaps.append(Gap(region, "BGP sessions and routes", str(found)))
+    for region, result in mesh.each_region(calico_node_pods):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap(region, "BGP sessions and routes", str(result)))
         else:
-            if not found:
-                gaps.append(Gap(region, "BGP sessions and routes", "no calico-node pod runs there"))
-            pods += ((region, pod) for pod in found)
-    for (region, pod), told in mesh.each(pods, lambda item: item[0], lambda cluster, item: _ask(cluster, item[1])):
+            if not result:
+                gaps.append(Gap(region, "BGP sessions and routes", "no calico-node pod is running"))
+            pods += ((region, pod) for pod in result)
+    for (region, pod), output in mesh.each(pods, lambda item: item[0], lambda cluster, item: _ask(cluster, item[1])):
         node = pod["spec"]["nodeName"]
-        if isinstance(told, ProbeError):
-            gaps.append(Gap(region, f"node {node}: BGP sessions and routes", str(told)))
+        if isinstance(output, ProbeError):
+            gaps.append(Gap(region, f"node {node}: BGP sessions and routes", str(output)))
             continue
         try:
-            seen = read_routing(region, node, told)
+            parsed = read_routing(region, node, output)
         except BirdParseError as error:
-            gaps.append(
-                Gap(region, f"node {node}: BGP sessions and routes", f"BIRD's answer is not understood: {error}")
-            )
+            gaps.append(Gap(region, f"node {node}: BGP sessions and routes", f"cannot parse birdcl output: {error}"))
             continue
-        sessions += seen.sessions
-        routes += seen.routes
+        sessions += parsed.sessions
+        routes += parsed.routes
     return Routing(tuple(sessions), tuple(routes), tuple(gaps))
 
 
 def lost_peers(cluster: Cluster, observer: ProbePod) -> set[str]:
-    """The BGP sessions of a probe's node that are down or not heard to the end; "anybody" when it has none at all.
+    """Return the sessions on the probe's node that are down or in graceful restart; {"all peers"} if it has none.
 
-    Raises ProbeError.
+    Raises:
+        ProbeError: BIRD could not be queried or its output could not be parsed.
     """
     pods = (pod for pod in calico_node_pods(cluster) if pod["spec"]["nodeName"] == observer.node)
     pod = next(pods, None)
@@ -62,16 +61,16 @@ def lost_peers(cluster: Cluster, observer: ProbePod) -> set[str]:
     try:
         sessions = read_routing(cluster.region, observer.node, _ask(cluster, pod)).sessions
     except BirdParseError as error:
-        raise ProbeError(f"{cluster.region}/{observer.node}: BIRD's answer is not understood: {error}") from error
-    lost = {session.name for session in sessions if session.recovering or not session.established}
-    return lost if sessions else {"anybody"}
+        raise ProbeError(f"{cluster.region}/{observer.node}: cannot parse birdcl output: {error}") from error
+    pending = {session.name for session in sessions if session.recovering or not session.established}
+    return pending if sessions else {"all peers"}
 
 
-def read_routing(region: str, node: str, told: str) -> Routing:
-    """What one node's BIRD said to both questions. Raises BirdParseError."""
-    protocols, separator, routes = told.partition(SEPARATOR)
+def read_routing(region: str, node: str, output: str) -> Routing:
+    """Parse one node's output of `COMMAND`. Raises BirdParseError."""
+    protocols, separator, routes = output.partition(SEPARATOR)
     if not separator:
-        raise BirdParseError("only one of two answers")
+        raise BirdParseError("the route listing is missing")
     sessions = (protocol.session(region, node) for protocol in parse_protocols(protocols))
     return Routing(
         tuple(session for session in sessions if session),
@@ -83,6 +82,8 @@ def _ask(cluster: Cluster, pod: KubeObject) -> str:
     metadata = pod["metadata"]
     completed = cluster.exec(metadata["namespace"], metadata["name"], COMMAND, within=WITHIN, container=CONTAINER)
     if completed.exit_code:
-        said = (completed.stderr or completed.stdout)[-300:].decode("utf-8", "replace").strip()
-        raise ExecFailed(f"{cluster.region}/{metadata['name']}: birdcl ended with {completed.exit_code}: {said}")
+        message = (completed.stderr or completed.stdout)[-300:].decode("utf-8", "replace").strip()
+        raise ExecFailed(
+            f"{cluster.region}/{metadata['name']}: birdcl exited with code {completed.exit_code}: {message}"
+        )
     return completed.stdout.decode("utf-8", "replace")

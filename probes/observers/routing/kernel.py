@@ -1,4 +1,4 @@
-"""Kernel routes and devices of every node: what any CNI's data path comes down to."""
+"""Read each node's kernel routes and network devices over netlink, through host network probe pods."""
 
 from __future__ import annotations
 
@@ -23,19 +23,13 @@ TUNNEL_KINDS = ("vxlan", "ipip")
 
 
 def observe_kernels(mesh: Mesh, probe_set: ProbeSet, table: int | None = None) -> Forwarding:
-    """Read the kernels' tables through the probes on the hosts. A node without one is a gap.
-
-    Args:
-        mesh: the clusters.
-        probe_set: the probes.
-        table: the only routing table to read; None for all but the local one.
-    """
+    """Read all nodes' routes and devices. `table` selects one routing table; by default all but `local` are read."""
     routes: list[FibRoute] = []
     links: list[Link] = []
     gaps: list[Gap] = list(probe_set.gaps)
     hosts = probe_set.on_hosts()
     if not hosts:
-        gaps += (Gap(region, "kernel routes", "no probe runs in the nodes' network") for region in mesh.regions)
+        gaps += (Gap(region, "kernel routes", "no host network probe pod") for region in mesh.regions)
     for pod, tables in mesh.each(hosts, lambda pod: pod.region, _kernel_tables):
         if isinstance(tables, ProbeError):
             gaps.append(Gap(pod.region, f"node {pod.node}: kernel routes", str(tables)))
@@ -46,7 +40,7 @@ def observe_kernels(mesh: Mesh, probe_set: ProbeSet, table: int | None = None) -
 
 
 def routed_prefixes(cluster: Cluster, observer: ProbePod, _plan: Plan) -> set[IPv4Network]:
-    """The prefixes that the kernel of a probe's node forwards. Raises ProbeError."""
+    """Return the prefixes of the unicast routes on the probe's node. Raises ProbeError."""
     routes = read_routes(observer.region, observer.node, _kernel_tables(cluster, observer))
     return {route.prefix for route in routes if route.kind == "unicast"}
 
@@ -59,25 +53,18 @@ def _kernel_tables(cluster: Cluster, pod: ProbePod) -> dict[str, Any]:
     return tables
 
 
-def read_routes(region: str, node: str, tables: dict[str, Any], only: int | None = None) -> Iterable[FibRoute]:
-    """The routes that packets may leave by; those to the node's own addresses are left out.
-
-    Args:
-        region: the node's.
-        node: its name.
-        tables: the agent's answer.
-        only: the number of the one routing table that is wanted; None for all.
-    """
+def read_routes(region: str, node: str, tables: dict[str, Any], table_id: int | None = None) -> Iterable[FibRoute]:
+    """Yield the non-local routes in a result of the agent's `kernel` operation, optionally of one routing table."""
     links = {link["index"]: link for link in tables["links"]}
     resolve = TunnelResolver(tables)
     for route in tables["routes"]:
         if route["table"] == LOCAL_TABLE or route["kind"] not in FORWARDING_KINDS:
             continue
-        if only is not None and route["table"] != only:
+        if table_id is not None and route["table"] != table_id:
             continue
         hops = [(_address(gateway), index, onlink) for gateway, index, onlink in route["hops"]]
-        forwards = route["kind"] == "unicast"
-        endpoints = [resolve(gateway, index) for gateway, index, _ in hops] if forwards else []
+        is_unicast = route["kind"] == "unicast"
+        endpoints = [resolve(gateway, index) for gateway, index, _ in hops] if is_unicast else []
         tunnelled = any(links.get(index, {}).get("kind") in TUNNEL_KINDS for _, index, _ in hops)
         yield FibRoute(
             region=region,
@@ -86,7 +73,7 @@ def read_routes(region: str, node: str, tables: dict[str, Any], only: int | None
             kind=route["kind"],
             protocol=PROTOCOLS.get(route["protocol"], str(route["protocol"])),
             gateways=tuple((gateway, links.get(index, {}).get("name") or f"#{index}") for gateway, index, _ in hops)
-            if forwards
+            if is_unicast
             else (),
             tunnel_endpoints=tuple(endpoints) if tunnelled else (),
             onlink=bool(hops) and all(onlink for _, _, onlink in hops),
@@ -95,7 +82,7 @@ def read_routes(region: str, node: str, tables: dict[str, Any], only: int | None
 
 
 class TunnelResolver:
-    """Finds where a tunnel device really sends what is routed to a gateway, in the kernel's own tables."""
+    """Resolves a tunnel route's gateway to the outer destination, using the neighbor table and FDB for VXLAN."""
 
     def __init__(self, tables: dict[str, Any]) -> None:
         self._kinds = {link["index"]: link["kind"] for link in tables["links"]}
@@ -107,7 +94,7 @@ class TunnelResolver:
         }
 
     def __call__(self, gateway: IPv4Address | None, index: int) -> IPv4Address | None:
-        """The underlay address behind that gateway; None when the device is no tunnel or its tables do not tell."""
+        """Return the tunnel endpoint; None if the device with this ifindex is not a tunnel or an entry is missing."""
         if gateway is None:
             return None
         kind = self._kinds.get(index)
@@ -120,9 +107,11 @@ class TunnelResolver:
 
 
 def read_links(region: str, node: str, tables: dict[str, Any]) -> Iterable[Link]:
-    """The node's devices with their addresses."""
+    """Yield the network devices in a result of the agent's `kernel` operation."""
     for link in tables["links"]:
-        own = [item["address"] for item in tables["addresses"] if item["index"] == link["index"] and item["address"]]
+        addresses = [
+            item["address"] for item in tables["addresses"] if item["index"] == link["index"] and item["address"]
+        ]
         yield Link(
             region=region,
             node=node,
@@ -130,7 +119,7 @@ def read_links(region: str, node: str, tables: dict[str, Any]) -> Iterable[Link]
             kind=link["kind"],
             mtu=link["mtu"],
             up=link["up"],
-            addresses=tuple(IPv4Address(text) for text in own),
+            addresses=tuple(IPv4Address(text) for text in addresses),
             vni=link.get("vni"),
             port=link.get("port"),
         )

@@ -1,7 +1,7 @@
-"""Facts of a mesh of Calico 3.31.3 on kubeadm 1.34.3, built around the output that was captured from it.
+"""Build facts from output captured on a mesh of Calico 3.31.3 and kubeadm 1.34.3.
 
-Node rXnY has the address 10.X.1.1Y, and n0 is the route reflector. Captured are the route tables of r0n1, the BGP
-sessions of r0n0, the nftables sets of r2n1, and the objects of us-east-1. The other nodes are filled in as designed.
+Node rXnY has the address 10.X.1.1Y, and n0 is the route reflector. The capture covers the RIB and FIB of r0n1, the BGP
+sessions of r0n0, the nftables sets of r2n1, and the objects of us-east-1. All other facts are synthetic.
 """
 
 import json
@@ -60,7 +60,7 @@ def objects(kind):
 
 
 def mesh(ip_route="ip-route.txt", bird_route="bird-route.txt", **plan):
-    """The mesh in which r0n1 has these two tables; keywords change the plan."""
+    """Return the facts with r0n1's FIB and RIB read from these files. Keyword arguments override plan fields."""
     addressing = _addressing()
     kernels = {
         node: _kernel_tables(capture(ip_route) if name == "r0n1" else _designed_routes(node, addressing))
@@ -108,7 +108,7 @@ def _configuration():
 
 
 def _sessions():
-    yield from filter(None, (each.session(EAST, "r0n0") for each in parse_protocols(capture("bird-protocols-all.txt"))))
+    yield from filter(None, (bgp.session(EAST, "r0n0") for bgp in parse_protocols(capture("bird-protocols-all.txt"))))
     for node in NODES.values():
         for peer in NODES.values():
             peered = node.region == peer.region or node.name[2:] == peer.name[2:] == "n0"
@@ -132,13 +132,13 @@ def _filter_sets():
 
 
 def _destinations(addressing):
-    """The node that each block and service CIDR is routed to."""
+    """Map each block and service CIDR to its next hop node."""
     services = {region.service_cidr: NODES[f"r{x}n1"] for x, region in enumerate(PLAN.regions)}
     return services | {block.cidr: NODES[block.node] for block in addressing.blocks}
 
 
 def _with_attributes(route, addressing):
-    """Add what `show route` leaves out and `show route all` prints: the BGP next hop and the AS path."""
+    """Add the BGP next hop and AS path, which `show route` omits without `all`."""
     if not route.from_bgp:
         return route
     owner = next(node for cidr, node in _destinations(addressing).items() if route.prefix.subnet_of(cidr))
@@ -155,7 +155,7 @@ def _designed_routes(node, addressing):
 
 
 def _kernel_tables(ip_route):
-    """The output of `ip route` in the form in which the probe agent reports what it reads over netlink."""
+    """Convert `ip route` output to a result of the probe agent's `kernel` operation."""
     devices, routes = {"tunl0": 0}, []
     for line in ip_route.replace("default", "0.0.0.0/0").splitlines():
         kind, prefix, gateway, device = ROUTE.match(line).groups()

@@ -1,4 +1,4 @@
-"""Causes and remedies that were wrong on real clusters."""
+"""Regression tests for root causes and remedies that were incorrect on real clusters."""
 
 from dataclasses import replace
 
@@ -25,19 +25,19 @@ from tests.unit.analysis.world import network
         ("NET-POL-011", "NET-UNDR-002", "NET-POL-014"),
     ],
 )
-def test_a_lower_layer_alone_is_no_cause(effect, unrelated, related):
+def test_unrelated_lower_layer_is_not_a_cause(effect, unrelated, related):
     causes = [violation(unrelated), violation(related)]
     assert follows_from(violation(effect), [*causes, violation(effect)]) == (related,)
-    assert follows_from(violation(effect), causes) == (related,), "nor of an inconclusive verdict"
+    assert follows_from(violation(effect), causes) == (related,), "the same applies to an inconclusive verdict"
 
 
 @pytest.mark.parametrize("effect", ["NET-DNS-014", "NET-POL-007", "SEC-TLS-001", "NET-MTU-008"])
 @pytest.mark.parametrize("other", ["NET-POD-012", "NET-ROUTE-008", "NET-UNDR-006"])
-def test_placement_and_configuration_follow_from_no_fault_of_the_network(effect, other):
+def test_network_faults_do_not_explain_configuration_faults(effect, other):
     assert follows_from(violation(effect), [violation(other), violation(effect)]) == ()
 
 
-def test_what_lost_probes_leave_unmeasured_follows_from_their_loss():
+def test_packet_loss_explains_missing_measurements():
     assert follows_from(violation("NET-POD-007"), [violation("NET-POD-001")]) == ("NET-POD-001",)
 
 
@@ -53,7 +53,7 @@ def test_what_lost_probes_leave_unmeasured_follows_from_their_loss():
         ("all nodes but us-west-1/a", "pod on us-east-1/b -> pod on us-east-2/d", True),
     ],
 )
-def test_a_broken_path_follows_from_a_route_between_the_same_objects(route, pods, linked):
+def test_route_fault_explains_only_matching_paths(route, pods, linked):
     cause = locate(load_catalogue().get("NET-ROUTE-008"), None, [route], REGIONS, set("abcd"))
     effect = locate(load_catalogue().get("NET-POD-001"), None, [pods], REGIONS, set("abcd"))
     assert bool(follows_from(effect, [cause, effect])) is linked
@@ -70,12 +70,11 @@ def test_a_broken_path_follows_from_a_route_between_the_same_objects(route, pods
         ("cluster_id", "244.0.0.9"),
     ],
 )
-def test_a_mistake_in_the_file_is_suspected_before_the_cluster_is_changed(key, value):
+def test_remedy_names_environment_file_key_first(key, value):
     first, *others = DESIGNED.plan.regions
     world = replace(DESIGNED, plan=replace(DESIGNED.plan, regions=(replace(first, **{key: value}), *others)))
     remedies = [
         verdict.remedy for name, verdict in verdicts(world).items() if verdict.remedy and name != "NET-ROUTE-004"
     ]
-    changes = [remedy for remedy in remedies if not remedy.startswith(("look at", "compare"))]
-    assert changes
-    assert [remedy for remedy in changes if key not in remedy.partition("environment file")[0]] == []
+    assert remedies
+    assert [remedy for remedy in remedies if key not in remedy.partition("environment file")[0]] == []

@@ -20,7 +20,7 @@ from probes.observers.dns.resolution import MEMBER_SCRIPT, read_member
         ("echo 192.168.0.9 STREAM $2; echo 192.168.0.9 DGRAM", "met", ""),
     ],
 )
-def test_only_a_lookup_that_ran_decides(tmp_path, getent, outcome, reason):
+def test_unusable_getent_is_inconclusive(tmp_path, getent, outcome, reason):
     if getent:
         (tmp_path / "getent").write_text(f"#!/bin/sh\n{getent}\n")
         (tmp_path / "getent").chmod(0o755)

@@ -27,8 +27,12 @@ OPEN = (judge_database_ports, judge_console_port, judge_clients, judge_new_conne
 
 
 def captured(file, kind):
-    read = json.loads(Path(__file__).with_name(file).read_text())
-    return [each for each in (read if isinstance(read, list) else read.get("items", [read])) if each["kind"] == kind]
+    document = json.loads(Path(__file__).with_name(file).read_text())
+    return [
+        item
+        for item in (document if isinstance(document, list) else document.get("items", [document]))
+        if item["kind"] == kind
+    ]
 
 
 def policy(file="objects.json"):
@@ -47,15 +51,15 @@ def stored(region, document):
     )
 
 
-def objects(region, document, also_listed):
+def objects(region, document, extra_cidrs):
     selector = document["spec"]["selector"].replace(EAST, region)
     yield document | {"spec": document["spec"] | {"selector": selector}}
     yield from captured("objects.json", "Tier")
-    for each in SETS:
-        mirrored = json.loads(json.dumps(each).replace(region, EAST))
-        if each["spec"]["nets"]:
+    for network_set in SETS:
+        mirrored = json.loads(json.dumps(network_set).replace(region, EAST))
+        if network_set["spec"]["nets"]:
             remote = mirrored["metadata"]["labels"]["geography"]
-            mirrored["spec"]["nets"] = MEMBERS[remote] + (list(also_listed) if remote == MIDDLE else [])
+            mirrored["spec"]["nets"] = MEMBERS[remote] + (list(extra_cidrs) if remote == MIDDLE else [])
         yield mirrored
 
 
@@ -69,8 +73,10 @@ def facts(document=None, also_listed=(), more=()):
         if pod.name == f"cockroachdb-{number}"
     ]
     in_default = PolicyEndpoint(EAST, "default", "shell", "n1", world.address(EAST, 99), False, (), "default")
-    found = [stored(region, each) for region in REGIONS for each in objects(region, document or policy(), also_listed)]
-    return replace(base, objects=(*found, *more), endpoints=(*members, *others, in_default), remotes=())
+    stored_objects = [
+        stored(region, item) for region in REGIONS for item in objects(region, document or policy(), also_listed)
+    ]
+    return replace(base, objects=(*stored_objects, *more), endpoints=(*members, *others, in_default), remotes=())
 
 
 def crosses(trial):
@@ -78,35 +84,37 @@ def crosses(trial):
 
 
 def probed():
-    """All declared flows pass. This mesh has no store, and its policy does not know remote DNS pods."""
-    seen = world.without(
-        world.enforcement(), "trials", lambda each: each.port == world.ETCD or (each.port == 53 and crosses(each))
+    """Return results in which all declared flows pass. The captured policy allows neither etcd nor remote DNS."""
+    results = world.without(
+        world.enforcement(), "trials", lambda trial: trial.port == world.ETCD or (trial.port == 53 and crosses(trial))
     )
     recreated = world.passed(world.role(WEST), world.role(EAST), world.SQL, mode=world.Way.AFTER_RESTART)
-    return replace(seen, trials=(*seen.trials, recreated))
+    return replace(results, trials=(*results.trials, recreated))
 
 
 def unlisted():
-    """No probe pod with a role reaches another region."""
+    """Return results in which all cross-region probes from role pods are dropped."""
     return world.change(
         probed(),
         "trials",
-        lambda each: crosses(each) and PARTICIPANTS[each.source].party is Party.ROLE,
+        lambda trial: crosses(trial) and PARTICIPANTS[trial.source].party is Party.ROLE,
         outcome=ProbeOutcome.DROPPED,
         received=False,
     )
 
 
 @pytest.mark.parametrize("file", ["objects.json", "v3-policy.json"])
-def test_the_correct_policy_is_met(file):
-    read, seen = facts(policy(file)), probed()
-    assert [judge(PLAN, read, seen).observed for judge in CLOSED + OPEN if judge(PLAN, read, seen).findings] == []
+def test_correct_policy_is_met(file):
+    policies, results = facts(policy(file)), probed()
+    assert [
+        judge(PLAN, policies, results).observed for judge in CLOSED + OPEN if judge(PLAN, policies, results).findings
+    ] == []
 
 
-def test_case_1_each_hole_is_violated_with_its_rule_and_a_witness():
-    read = facts(policy("policy-with-holes.json"))
-    port, namespace, address = verdicts = [judge(PLAN, read, probed()) for judge in CLOSED]
-    assert [(each.outcome, len(each.findings), each.warnings) for each in verdicts] == [
+def test_undeclared_flows_name_rule_and_witness():
+    policies = facts(policy("policy-with-holes.json"))
+    port, namespace, address = verdicts = [judge(PLAN, policies, probed()) for judge in CLOSED]
+    assert [(item.outcome, len(item.findings), item.warnings) for item in verdicts] == [
         (Outcome.VIOLATED, findings, ()) for findings in (6, 3, 3)
     ]
     assert "isolation/ingress/0 allows undeclared TCP 41234: witness: pod us-east-1/cockroachdb-1" in port.observed
@@ -117,87 +125,87 @@ def test_case_1_each_hole_is_violated_with_its_rule_and_a_witness():
     assert "cockroachdb-0 -> host 198.51.100.20, TCP" in address.observed
 
 
-def test_a_port_allowed_for_ingress_only_is_violated_although_egress_blocks_it():
+def test_undeclared_ingress_port_is_violated_despite_egress_deny():
     document = policy()
     document["spec"]["ingress"][0]["destination"]["ports"].append(26258)
     ports, *others = (judge(PLAN, facts(document), probed()) for judge in CLOSED)
     assert ports.outcome is Outcome.VIOLATED
     assert "ingress/0 allows undeclared TCP 26258:" in ports.observed
-    assert {each.outcome for each in others} == {Outcome.MET}
+    assert {item.outcome for item in others} == {Outcome.MET}
 
 
 @pytest.mark.parametrize("judge", OPEN)
-def test_case_5_sets_kept_by_hand_are_no_violation(judge):
+def test_static_network_sets_are_inconclusive(judge):
     verdict = judge(PLAN, facts(), unlisted())
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "did not list the probe pod" in verdict.observed
 
 
-def test_case_5_sets_that_lack_the_database_pods_are_still_violated():
-    read = world.without(facts(), "objects", lambda each: each.name == f"cockroachdb-of-{WEST}")
-    assert judge_database_ports(PLAN, read, unlisted()).outcome is Outcome.VIOLATED
+def test_missing_database_network_set_is_violated():
+    policies = world.without(facts(), "objects", lambda item: item.name == f"cockroachdb-of-{WEST}")
+    assert judge_database_ports(PLAN, policies, unlisted()).outcome is Outcome.VIOLATED
 
 
 @pytest.mark.parametrize("while_probing", [False, True])
-def test_case_6_sets_kept_by_a_controller_agree_with_packets_whenever_they_are_read(while_probing):
-    ours = [f"{PARTICIPANTS[world.role(MIDDLE, DATABASE, index)].address}/32" for index in (0, 1)]
-    read = facts(also_listed=ours if while_probing else ())
-    assert find_disagreements(PLAN, read, probed()) == ()
-    assert {judge(PLAN, read, probed()).outcome for judge in CLOSED + OPEN} == {Outcome.MET}
+def test_controller_managed_network_sets_match_probes(while_probing):
+    probe_cidrs = [f"{PARTICIPANTS[world.role(MIDDLE, DATABASE, index)].address}/32" for index in (0, 1)]
+    policies = facts(also_listed=probe_cidrs if while_probing else ())
+    assert find_disagreements(PLAN, policies, probed()) == ()
+    assert {judge(PLAN, policies, probed()).outcome for judge in CLOSED + OPEN} == {Outcome.MET}
 
 
-def test_a_stale_address_in_a_set_is_violated_unless_its_pod_is_terminating():
+def test_stale_set_member_is_violated_unless_terminating():
     stale = world.address(MIDDLE, 200)
-    read = facts(also_listed=[f"{stale}/32"])
-    assert f"address {stale}) ->" in judge_strangers(PLAN, read, probed()).observed
-    assert judge_strangers(PLAN, replace(read, transient=(stale,)), probed()).outcome is Outcome.MET
+    policies = facts(also_listed=[f"{stale}/32"])
+    assert f"address {stale}) ->" in judge_strangers(PLAN, policies, probed()).observed
+    assert judge_strangers(PLAN, replace(policies, transient=(stale,)), probed()).outcome is Outcome.MET
 
 
 @pytest.mark.parametrize("part", ["objects", "endpoints", "namespaces", "accounts", "services", "settings"])
-def test_what_could_not_be_listed_is_neither_met_nor_violated(part):
-    read = facts()
-    rest = tuple(each for each in getattr(read, part) if each.region != MIDDLE)
-    read = replace(read, **{part: rest}, gaps=(Gap(MIDDLE, part, "403 Forbidden", (part,)),))
-    assert {judge(PLAN, read, probed()).outcome for judge in CLOSED} == {Outcome.INCONCLUSIVE}
+def test_failed_list_is_inconclusive(part):
+    policies = facts()
+    rest = tuple(item for item in getattr(policies, part) if item.region != MIDDLE)
+    policies = replace(policies, **{part: rest}, gaps=(Gap(MIDDLE, part, "403 Forbidden", (part,)),))
+    assert {judge(PLAN, policies, probed()).outcome for judge in CLOSED} == {Outcome.INCONCLUSIVE}
 
 
-def test_under_an_admin_network_policy_only_a_confirmed_witness_is_a_violation():
+def test_admin_network_policy_requires_confirmed_witness():
     admin = {
         "apiVersion": "policy.networking.k8s.io/v1alpha1",
         "kind": "AdminNetworkPolicy",
         "metadata": {"name": "guard"},
         "spec": {"subject": {"namespaces": {}}, "ingress": [{"action": "Deny", "from": [{"namespaces": {}}]}]},
     }
-    more = [stored(region, admin) for region in REGIONS]
-    assert "AdminNetworkPolicy guard" in judge_strangers(PLAN, facts(more=more), probed()).observed
-    read = facts(policy("policy-with-holes.json"), more=more)
-    assert judge_strangers(PLAN, read, probed()).outcome is Outcome.INCONCLUSIVE
+    extra_objects = [stored(region, admin) for region in REGIONS]
+    assert "AdminNetworkPolicy guard" in judge_strangers(PLAN, facts(more=extra_objects), probed()).observed
+    policies = facts(policy("policy-with-holes.json"), more=extra_objects)
+    assert judge_strangers(PLAN, policies, probed()).outcome is Outcome.INCONCLUSIVE
     probe = WitnessProbe(EAST, "ingress", "gnp/default.crdb-geography-isolation/ingress/2", False, True, "a -> b")
-    assert judge_strangers(PLAN, read, replace(probed(), witnesses=(probe,))).outcome is Outcome.VIOLATED
+    assert judge_strangers(PLAN, policies, replace(probed(), witnesses=(probe,))).outcome is Outcome.VIOLATED
 
 
 def after_waiving(accepted, later):
-    waivers = [Waiver("NET-POL", each.subject, "backups", "dba", date.max) for each in accepted.findings]
+    waivers = [Waiver("NET-POL", finding.subject, "backups", "dba", date.max) for finding in accepted.findings]
     return apply_waivers("NET-POL", later, waivers, date.min)[0].outcome
 
 
 def with_egress(*destinations):
     document = policy()
-    document["spec"]["egress"] += [{"action": "Allow", "protocol": "TCP", "destination": each} for each in destinations]
+    document["spec"]["egress"] += [{"action": "Allow", "protocol": "TCP", "destination": dest} for dest in destinations]
     return facts(document)
 
 
-def test_a_waiver_covers_neither_another_rule_nor_more_ports():
+def test_waiver_excludes_other_rules_and_ports():
     backups = {"nets": ["198.51.100.20/32"], "ports": [443]}
     accepted, *later = (
         judge_destinations(PLAN, with_egress(*rules), probed())
         for rules in ([backups], [backups, {"nets": ["203.0.113.0/24"]}], [backups | {"ports": [22, 443]}])
     )
     assert after_waiving(accepted, accepted) is Outcome.WAIVED
-    assert [after_waiving(accepted, each) for each in later] == [Outcome.VIOLATED] * 2
+    assert [after_waiving(accepted, item) for item in later] == [Outcome.VIOLATED] * 2
 
 
-def test_a_waiver_for_an_allowed_flow_does_not_cover_failed_enforcement():
-    seen = world.opened(probed(), world.role(EAST), world.find("", Party.OUTSIDE))
-    accepted = judge_destinations(PLAN, with_egress({}), seen)
-    assert after_waiving(accepted, judge_destinations(PLAN, facts(), seen)) is Outcome.VIOLATED
+def test_flow_waiver_excludes_enforcement_failure():
+    results = world.opened(probed(), world.role(EAST), world.find("", Party.OUTSIDE))
+    accepted = judge_destinations(PLAN, with_egress({}), results)
+    assert after_waiving(accepted, judge_destinations(PLAN, facts(), results)) is Outcome.VIOLATED

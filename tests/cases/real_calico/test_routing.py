@@ -1,4 +1,4 @@
-"""Verdicts on routing as real Calico does it. Each false alarm has a twin in which the fault is real."""
+"""Test the routing judges on captured Calico output. Each former false alarm is paired with a real fault."""
 
 from dataclasses import replace
 from datetime import timedelta
@@ -35,7 +35,7 @@ def setting(**changes):
 
 
 def advertised(world, prefix, node):
-    """The mesh after r0n1 has learned a prefix from that node."""
+    """Return the facts after r0n1 has learned a prefix from `node`."""
     path = (PLAN.region(NODES[node].region).as_number,)
     route = RibRoute(
         EAST, "r0n1", network(prefix), "Node_10_0_1_10", "unicast", True, True, NODES[node].internal_ip, path
@@ -48,7 +48,7 @@ def with_pod(world, node):
 
 
 @pytest.mark.parametrize("ip_route", ["ip-route.txt", "ip-route-cross-subnet.txt"])
-def test_the_healthy_mesh_is_met(ip_route):
+def test_healthy_mesh_is_met(ip_route):
     world = mesh(ip_route)
     routing = {name for name in JUDGES if name.startswith("NET-ROUTE")} - {"NET-ROUTE-004"}
     others = {"NET-ADDR-003", "NET-ADDR-005", "NET-ADDR-009", "NET-ADDR-010", "NET-ADDR-011", "MESH-CP-015"}
@@ -65,31 +65,34 @@ def test_additional_paths_keep_their_own_attributes():
     ]
 
 
-def test_a_session_table_without_details_is_refused():
+def test_rejects_protocols_without_details():
     with pytest.raises(BirdParseError, match="BGP state"):
         parse_protocols(capture("bird-protocols-peer-deleted.txt"))
 
 
-@pytest.mark.parametrize(("silent", "other"), [("r0n1", "r0n0"), ("r0n0", "r0n1")])
-def test_one_end_shows_that_a_session_is_down_but_not_that_it_is_up(silent, other):
+@pytest.mark.parametrize(("unobserved", "other"), [("r0n1", "r0n0"), ("r0n0", "r0n1")])
+def test_established_requires_both_ends(unobserved, other):
     world = (
-        mesh().edit("routing", "sessions", gone, where(node=silent)).edit("routing", "routes", gone, where(node=silent))
+        mesh()
+        .edit("routing", "sessions", gone, where(node=unobserved))
+        .edit("routing", "routes", gone, where(node=unobserved))
     )
     assert outcome("NET-ROUTE-005", world) is INCONCLUSIVE
     expired = world.edit("routing", "sessions", setting(state="Active"), where(node=other))
     assert outcome("NET-ROUTE-005", expired) is VIOLATED
 
 
-def test_redundancy_takes_two_ready_reflectors():
+def test_redundancy_requires_two_ready_reflectors():
     assert outcome("NET-ROUTE-004", mesh()) is VIOLATED
-    two = mesh().edit("inventory", "nodes", setting(labels=NODES["r0n0"].labels))
-    assert outcome("NET-ROUTE-004", two) is outcome("NET-ROUTE-005", two) is MET
+    redundant = mesh().edit("inventory", "nodes", setting(labels=NODES["r0n0"].labels))
+    assert outcome("NET-ROUTE-004", redundant) is outcome("NET-ROUTE-005", redundant) is MET
     assert (
-        outcome("NET-ROUTE-004", two.edit("inventory", "nodes", setting(ready=False), where(name="r1n1"))) is VIOLATED
+        outcome("NET-ROUTE-004", redundant.edit("inventory", "nodes", setting(ready=False), where(name="r1n1")))
+        is VIOLATED
     )
 
 
-def test_the_withdrawal_of_a_block_that_calico_keeps_is_inconclusive():
+def test_retained_block_makes_withdrawal_inconclusive():
     empty = mesh().addressing.blocks[0]
     assert (empty.node, empty.addresses) == ("r0n1", ())
     churn = Churn(Mock(), SimpleNamespace(run="run"))
@@ -101,29 +104,29 @@ def test_the_withdrawal_of_a_block_that_calico_keeps_is_inconclusive():
     assert "leakGracePeriod" in verdict.observed
 
 
-def test_convergence_borrows_a_free_address_and_not_from_the_reflector():
+def test_borrows_free_address_from_non_reflector():
     world = mesh().edit("addressing", "blocks", setting(addresses=(address("192.168.69.62"),)), where(node="r1n1"))
     assert borrowable_address(PLAN.region(OHIO), world.inventory, world.addressing) == (
         NODES["r1n0"],
         address("192.168.69.61"),
     )
-    alone = world.edit("inventory", "nodes", gone, where(name="r1n1"))
-    assert borrowable_address(PLAN.region(OHIO), alone.inventory, alone.addressing) is None
+    single_node = world.edit("inventory", "nodes", gone, where(name="r1n1"))
+    assert borrowable_address(PLAN.region(OHIO), single_node.inventory, single_node.addressing) is None
 
 
 @pytest.mark.parametrize(
     ("requirement", "protocol"),
     [("NET-POD-004", ProbeProtocol.TCP), ("NET-POD-004", ProbeProtocol.UDP), ("NET-POD-007", ProbeProtocol.ICMP)],
 )
-def test_probes_that_never_arrived_leave_source_and_ttl_unknown(requirement, protocol):
+def test_lost_probes_leave_source_and_ttl_unknown(requirement, protocol):
     world = lose(DESIGNED, lambda _, target, probe: target.region == OHIO and probe.protocol is protocol)
     assert outcome(requirement, world) is INCONCLUSIVE
-    wrong = world.edit("reachability", "probes", setting(ttl=9, seen_source=address("10.0.1.10")), where(source=0))
-    assert outcome(requirement, wrong) is VIOLATED
+    faulty = world.edit("reachability", "probes", setting(ttl=9, seen_source=address("10.0.1.10")), where(source=0))
+    assert outcome(requirement, faulty) is VIOLATED
 
 
 @pytest.mark.parametrize(
-    ("prefix", "node", "right"),
+    ("prefix", "node", "expected"),
     [
         pytest.param(CLUSTER_IP, "r2n1", MET, id="externalTrafficPolicy Local"),
         pytest.param(CLUSTER_IP, "r1n1", VIOLATED, id="ClusterIP of another cluster"),
@@ -135,12 +138,12 @@ def test_probes_that_never_arrived_leave_source_and_ttl_unknown(requirement, pro
         pytest.param("192.168.64.0/18", "r2n0", VIOLATED, id="aggregate of another cluster"),
     ],
 )
-def test_a_prefix_may_be_advertised_by_its_owner_only(prefix, node, right):
-    assert outcome("NET-ROUTE-016", advertised(mesh(), prefix, node)) is right
+def test_only_owner_may_advertise_prefix(prefix, node, expected):
+    assert outcome("NET-ROUTE-016", advertised(mesh(), prefix, node)) is expected
 
 
 @pytest.mark.parametrize("requirement", ["NET-ROUTE-009", "NET-ROUTE-016"])
-def test_a_borrowed_address_leads_to_the_node_that_hosts_it(requirement):
+def test_borrowed_address_routes_to_hosting_node(requirement):
     world = advertised(advertised(mesh("ip-route-host-routes.txt"), BORROWED, "r1n0"), CLUSTER_IP, "r2n1")
     tunnel = setting(annotations=(("projectcalico.org/IPv4IPIPTunnelAddr", BORROWED),))
     assert outcome(requirement, with_pod(world, "r1n0")) is MET
@@ -160,7 +163,7 @@ def test_a_borrowed_address_leads_to_the_node_that_hosts_it(requirement):
 @pytest.mark.parametrize(
     ("requirement", "prefix"), [("NET-ROUTE-009", "192.168.69.0/26"), ("NET-ROUTE-011", "172.21.0.0/16")]
 )
-def test_an_unencapsulated_route_is_judged_by_its_bgp_next_hop(requirement, prefix):
+def test_unencapsulated_route_uses_bgp_next_hop(requirement, prefix):
     world = mesh("ip-route-unencapsulated.txt", encapsulation=Encapsulation.NONE)
     route = where(node="r0n1", prefix=network(prefix))
     other_gateway = setting(gateways=((address("10.0.1.99"), "eth0"),))
@@ -174,25 +177,25 @@ def test_an_unencapsulated_route_is_judged_by_its_bgp_next_hop(requirement, pref
 
 
 @pytest.mark.parametrize("requirement", ["NET-POD-007", "NET-ROUTE-010", "NET-ROUTE-015"])
-def test_requirements_on_tunnels_do_not_apply_without_encapsulation(requirement):
+def test_tunnel_requirements_need_encapsulation(requirement):
     assert outcome(requirement, mesh(encapsulation=Encapsulation.NONE)) is Outcome.NOT_APPLICABLE
 
 
-def test_an_encapsulation_other_than_the_planned_one_is_violated():
+def test_unplanned_encapsulation_is_violated():
     verdict = JUDGES["NET-MTU-006"](replace(DESIGNED, plan=replace(PLAN, encapsulation=Encapsulation.NONE)))
     assert verdict.outcome is VIOLATED
     assert "cni.encapsulation" in verdict.cause
 
 
 @pytest.mark.parametrize("used", ["none", "ipip", "vxlan"])
-def test_a_tunnel_device_counts_only_if_a_pool_uses_it(used):
+def test_ignores_unused_tunnel_device(used):
     world = mesh("ip-route-vxlan.txt").edit("addressing", "pools", setting(encapsulation=used))
     links = filter(where(node="r0n1"), world.forwarding.links)
     assert read_datapath(EAST, "r0n1", links, list(world.addressing.pools)).encapsulation == used
 
 
 @pytest.mark.parametrize(
-    ("declared", "traffic", "right"),
+    ("declared", "traffic", "expected"),
     [
         (True, "none", MET),
         (True, "local", MET),
@@ -201,12 +204,12 @@ def test_a_tunnel_device_counts_only_if_a_pool_uses_it(used):
         (False, "local", VIOLATED),
     ],
 )
-def test_cross_subnet_has_one_verdict_whether_or_not_local_pods_talk(declared, traffic, right):
+def test_cross_subnet_verdict_ignores_local_traffic(declared, traffic, expected):
     targets = {"none": [], "local": [on_wire.LAB.nodes[0]], "remote": [on_wire.B]}[traffic]
     packets = [on_wire.bare(on_wire.A, target, marked=False) for target in targets]
     wire = on_wire.wire(captures=(on_wire.captured(on_wire.A, extra=packets),))
     addressing = mesh().edit("addressing", "pools", setting(encapsulation_mode="cross-subnet")).addressing
-    assert judge_no_bare_pods(replace(on_wire.PLAN, cross_subnet=declared), addressing, wire).outcome is right
+    assert judge_no_bare_pods(replace(on_wire.PLAN, cross_subnet=declared), addressing, wire).outcome is expected
 
 
 def test_routes_of_vxlan_pools_are_learned_and_not_installed():
@@ -222,7 +225,7 @@ def test_routes_of_vxlan_pools_are_learned_and_not_installed():
     assert ["vxlanMode" in cause for cause in causes] == [True]
     assert outcome("NET-ROUTE-016", world) is MET
     assert (
-        "announces nothing"
+        "advertises no routes"
         in JUDGES["NET-ROUTE-008"](world.edit("routing", "routes", gone, where(from_bgp=True))).cause
     )
 
@@ -243,7 +246,7 @@ def test_a_shared_cluster_id_drops_routes_only_within_one_as():
 
 
 @pytest.mark.parametrize("unread", [where(), where(node="r2n1", name="cali40all-hosts-net")], ids=["eBPF", "one node"])
-def test_tunnel_sources_are_not_met_by_configuration_alone(unread):
+def test_tunnel_sources_require_ip_sets(unread):
     world = mesh().edit("forwarding", "filter_sets", gone, unread)
     assert outcome("NET-ROUTE-015", world) is INCONCLUSIVE
     assert (
@@ -252,5 +255,5 @@ def test_tunnel_sources_are_not_met_by_configuration_alone(unread):
     )
 
 
-def test_the_full_mesh_is_not_off_by_configuration_alone():
+def test_full_mesh_check_requires_sessions():
     assert outcome("NET-ROUTE-002", mesh().add("routing", "gaps", Gap(EAST, "node r0n1", "timeout"))) is INCONCLUSIVE

@@ -1,4 +1,4 @@
-"""Every judge by the requirement it speaks about, called with the facts it needs from a whole world."""
+"""Map requirement ids to judges, and run them on a set of synthetic facts."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ Judges = Mapping[str, Callable[[World], Verdict]]
 
 @dataclass(frozen=True)
 class Fault:
-    """A way to break the mesh.
+    """A change to healthy facts, with its expected verdicts.
 
     Attributes:
-        violates: all requirements that must be violated; every other must stay met.
-        says: words that the first verdict of `violates` must have in its finding.
+        violates: exactly the requirements that must be violated.
+        messages: substrings expected in the findings of the first of them.
     """
 
     name: str
@@ -80,7 +80,6 @@ COMMON: Judges = {
     "MESH-CP-014": lambda w: health.judge_same_datapath(w.plan, w.inventory, w.components),
     "MESH-CP-017": lambda w: health.judge_single_plugin(w.plan, w.inventory, w.components),
 }
-"""For every mesh."""
 
 DAEMONS: Judges = {
     "NET-ROUTE-002": lambda w: bgp.judge_full_mesh_off(w.plan, w.configuration, w.routing),
@@ -97,7 +96,6 @@ DAEMONS: Judges = {
     "MESH-CP-015": lambda w: bgp.judge_sessions_complete(w.plan, w.inventory, w.routing),
     "MESH-CP-016": lambda w: bgp.judge_declared_peers(w.plan, w.inventory, w.configuration, w.routing),
 }
-"""For a mesh that exchanges routes by BGP."""
 
 AGENTS: Judges = {
     "NET-ROUTE-004": lambda w: remote_clusters.judge_store_redundancy(w.plan, w.components),
@@ -122,19 +120,18 @@ AGENTS: Judges = {
     "MESH-CP-018": lambda w: global_services.judge_global_services(w.plan, w.federation),
     "MESH-CP-019": lambda w: datastore.judge_store_members(w.plan, w.inventory),
 }
-"""For a mesh whose agents read each other's stores."""
 
 JUDGES: Judges = {**COMMON, **DAEMONS}
 CILIUM_JUDGES: Judges = {**COMMON, **AGENTS}
 
 
-def having(outcome: Outcome, told: Mapping[str, Verdict]) -> set[str]:
-    """The requirements whose verdict has that outcome."""
-    return {requirement for requirement, verdict in told.items() if verdict.outcome is outcome}
+def having(outcome: Outcome, results: Mapping[str, Verdict]) -> set[str]:
+    """Return the ids of the requirements with this outcome."""
+    return {requirement for requirement, verdict in results.items() if verdict.outcome is outcome}
 
 
 def verdicts(world: World) -> dict[str, Verdict]:
-    """What every judge that is for that world says of it, after the waivers of its plan."""
+    """Run all judges for the plan's CNI, then apply catalogue remedies and the plan's waivers."""
     judges = JUDGES if world.plan.cni is Cni.CALICO_BGP else CILIUM_JUDGES
     judged = {name: load_catalogue().get(name).with_remedy(judge(world)) for name, judge in judges.items()}
     return {name: apply_waivers(name, verdict, world.plan.waivers, date.min)[0] for name, verdict in judged.items()}

@@ -1,4 +1,4 @@
-"""Every way to break the mesh turns exactly the requirements that speak of it, and names the place."""
+"""Test that each fault in a Calico mesh violates exactly the expected requirements and names the affected object."""
 
 from __future__ import annotations
 
@@ -39,8 +39,8 @@ def session_end(node: str, peer: str, **change):
     )
 
 
-def fib(change, **picked):
-    return lambda w: w.edit("forwarding", "routes", change, where(**picked))
+def fib(change, **attributes):
+    return lambda w: w.edit("forwarding", "routes", change, where(**attributes))
 
 
 def on_pods(test: Callable[[Endpoint, Endpoint, Probe], bool]) -> Callable[[Endpoint, Endpoint, Probe], bool]:
@@ -49,7 +49,7 @@ def on_pods(test: Callable[[Endpoint, Endpoint, Probe], bool]) -> Callable[[Endp
 
 ADDRESSING = [
     Fault(
-        "networks overlap",
+        "VPCs overlap",
         lambda w: w.edit("networks", "networks", lambda n: replace(n, cidr=network("10.0.0.0/8")), where(region=WEST)),
         ("NET-ADDR-001", "NET-ADDR-002"),
         ("us-west-1", "10.0.0.0/8 and 10.0.0.0/16 overlap"),
@@ -63,7 +63,7 @@ ADDRESSING = [
         ("us-west-1", "10.2.9.0/24"),
     ),
     Fault(
-        "subnet outside its network",
+        "subnet outside its VPC",
         lambda w: w.edit(
             "networks",
             "networks",
@@ -82,7 +82,7 @@ ADDRESSING = [
         ("greedy", "us-east-2", "192.168.64.0/18 and 192.168.64.0/19 overlap"),
     ),
     Fault(
-        "service range advertised twice",
+        "service CIDR advertised twice",
         lambda w: w.edit(
             "configuration",
             "identities",
@@ -93,12 +93,12 @@ ADDRESSING = [
         ("us-east-1", "us-east-2", "172.20.0.0/16"),
     ),
     Fault(
-        "pod range inside a node range",
+        "pod CIDR inside a node CIDR",
         lambda w: w.add(
             "addressing", "pools", Pool(EAST, "odd", network("10.2.1.128/25"), False, False, "vxlan", "always", 26)
         ),
         ("NET-ADDR-005",),
-        ("node range of us-west-1", "pod range of us-east-1", "10.2.1.128/25"),
+        ("node CIDR of us-west-1", "pod CIDR of us-east-1", "10.2.1.128/25"),
     ),
     Fault(
         "pod outside the pool",
@@ -125,10 +125,10 @@ ADDRESSING = [
         "no kube-dns",
         lambda w: w.edit("inventory", "services", gone, where(region=WEST, name="kube-dns")),
         ("NET-ADDR-007",),
-        ("us-west-1", "there is no such service"),
+        ("us-west-1", "Service not found"),
     ),
     Fault(
-        "ClusterIP of another range",
+        "ClusterIP outside the service CIDR",
         lambda w: w.edit(
             "inventory",
             "services",
@@ -147,10 +147,10 @@ ADDRESSING = [
         ("us-east-1-node-9", "10.0.1.0/24", "10.1.1.99", "us-east-2"),
     ),
     Fault(
-        "block from another cluster's range",
+        "block from another cluster's CIDR",
         lambda w: w.add("addressing", "blocks", Block(EAST, network("192.168.100.0/26"), "us-east-1-node-2")),
         ("NET-ADDR-009",),
-        ("192.168.100.0/26", "us-east-1-node-2", "pod range 192.168.64.0/18 of us-east-2"),
+        ("192.168.100.0/26", "us-east-1-node-2", "pod CIDR 192.168.64.0/18 of us-east-2"),
     ),
     Fault(
         "block owned twice",
@@ -205,7 +205,7 @@ SESSIONS = [
         "AS of one node",
         lambda w: w.add("configuration", "node_overrides", NodeOverride(OHIO, "us-east-2-node-3", 64999)),
         ("NET-ROUTE-001",),
-        ("us-east-2-node-3", "AS 64999 of its own"),
+        ("us-east-2-node-3", "overridden with AS 64999"),
     ),
     Fault(
         "full mesh on",
@@ -221,7 +221,7 @@ SESSIONS = [
             Session(EAST, "us-east-1-node-2", "Mesh_10_0_1_12", address("10.0.1.12"), 64512, "Established"),
         ),
         ("NET-ROUTE-002", "MESH-CP-016"),
-        ("us-east-1-node-2", "1 session of the mesh"),
+        ("us-east-1-node-2", "1 mesh session"),
     ),
     Fault(
         "duplicate cluster id",
@@ -247,7 +247,7 @@ SESSIONS = [
         ("us-east-1-node-3 -> us-east-1-node-1 (10.0.1.10)", "Active (Socket: Connection timed out)", "TCP 179"),
     ),
     Fault(
-        "session down, told by the reflector alone",
+        "session down, reported only by the reflector",
         lambda w: session_end("us-east-1-node-1", "10.0.1.12", state="Connect")(
             w.edit("routing", "sessions", gone, where(node="us-east-1-node-3")).edit(
                 "routing", "routes", lambda r: r, where(node="us-east-1-node-3")
@@ -289,13 +289,13 @@ SESSIONS = [
             where(region=EAST, peer_ip=OHIO_REFLECTOR),
         ),
         ("NET-ROUTE-006", "MESH-CP-015"),
-        ("configured for AS 64999", "the peering names AS 64999 where the plan says 64513"),
+        ("configured for AS 64999", "the peer ASN is 64999, but 64513 is planned"),
     ),
     Fault(
         "peer refuses our AS",
         session_end("us-east-2-node-1", "10.0.1.10", state="Idle", error="Received: Bad peer AS"),
         ("NET-ROUTE-006", "MESH-CP-015"),
-        ("us-east-2-node-1 -> us-east-1-node-1", "the two ends disagree about an AS number"),
+        ("us-east-2-node-1 -> us-east-1-node-1", "ASN mismatch between the peers"),
     ),
     Fault(
         "session administratively down",
@@ -315,7 +315,7 @@ SESSIONS = [
         ("remote-rr-us-east-2 of us-east-1", "10.1.1.99, which belongs to no node"),
     ),
     Fault(
-        "peerIP of an ordinary node",
+        "peerIP of a client node",
         lambda w: w.edit(
             "configuration",
             "peerings",
@@ -323,7 +323,7 @@ SESSIONS = [
             where(region=EAST, peer_ip=OHIO_REFLECTOR),
         ),
         ("NET-ROUTE-007", "MESH-CP-016"),
-        ("10.1.1.12 is node us-east-2-node-3, no reflector",),
+        ("10.1.1.12 is node us-east-2-node-3, not a remote reflector",),
     ),
     Fault(
         "peerIP left empty",
@@ -338,7 +338,7 @@ ROUTES = [
         "route withdrawn on one node only",
         fib(gone, node="us-west-1-node-2", prefix=OHIO_BLOCK),
         ("NET-ROUTE-008",),
-        ("us-west-1-node-2 -> 192.168.64.128/26 (us-east-2-node-2)", "no route", "the kernel lacks them"),
+        ("us-west-1-node-2 -> 192.168.64.128/26 (us-east-2-node-2)", "no route", "in BIRD's RIB but not in the FIB"),
     ),
     Fault(
         "block not announced",
@@ -346,7 +346,7 @@ ROUTES = [
             "forwarding", "routes", gone, lambda r: r.prefix == OHIO_BLOCK and r.region != OHIO and r.gateways
         ).edit("routing", "routes", gone, where(prefix=OHIO_BLOCK, from_bgp=True)),
         ("NET-ROUTE-008",),
-        ("all 4 nodes of us-east-1", "all 4 nodes of us-west-1", "us-east-2-node-2 does not announce it"),
+        ("all 4 nodes of us-east-1", "all 4 nodes of us-west-1", "us-east-2-node-2 does not advertise the block"),
     ),
     Fault(
         "two clusters exchange nothing",
@@ -357,7 +357,7 @@ ROUTES = [
             lambda r: r.region == EAST and r.prefix.subnet_of(network("192.168.64.0/18")) and r.protocol == "bird",
         ).edit("routing", "routes", gone, where(region=EAST, as_path=(64513,))),
         ("NET-ROUTE-008",),
-        ("all 4 nodes of us-east-1 -> all 4 blocks of us-east-2", "us-east-1 learns nothing of us-east-2"),
+        ("all 4 nodes of us-east-1 -> all 4 blocks of us-east-2", "us-east-1 receives no routes from us-east-2"),
     ),
     Fault(
         "unreachable route",
@@ -426,7 +426,7 @@ ROUTES = [
             ),
         ),
         ("NET-ROUTE-009", "NET-ROUTE-016"),
-        ("its part 192.168.64.128/27 leads to us-east-1-node-2 (10.0.1.11)",),
+        ("more specific route 192.168.64.128/27 has next hop us-east-1-node-2 (10.0.1.11)",),
     ),
     Fault(
         "stale route in the kernel",
@@ -444,31 +444,31 @@ ROUTES = [
             ),
         ),
         ("NET-ROUTE-009",),
-        ("us-west-1-node-2 -> 192.168.99.0/26", "10.1.1.99, which is no node", "outlived"),
+        ("us-west-1-node-2 -> 192.168.99.0/26", "10.1.1.99 (not a node)", "stale"),
     ),
     Fault(
-        "route past the tunnel",
+        "route bypasses the tunnel",
         fib(
             lambda r: replace(r, gateways=((address("10.2.1.1"), "eth0"),), tunnel_endpoints=()),
             node="us-west-1-node-2",
             prefix=OHIO_BLOCK,
         ),
         ("NET-ROUTE-010", "NET-ROUTE-009"),
-        ("us-west-1-node-2", "leaves by eth0"),
+        ("us-west-1-node-2", "output device eth0"),
     ),
     Fault(
-        "service range not advertised",
+        "service CIDR not advertised",
         lambda w: w.edit(
             "configuration", "identities", lambda i: replace(i, advertised_service_cidrs=()), where(region=OHIO)
         ),
         ("NET-ROUTE-011",),
-        ("us-east-2", "172.21.0.0/16", "no service range"),
+        ("us-east-2", "172.21.0.0/16", "no service CIDR"),
     ),
     Fault(
         "service route missing",
         fib(gone, node="us-west-1-node-3", prefix=network("172.21.0.0/16")),
         ("NET-ROUTE-011",),
-        ("us-west-1-node-3 -> 172.21.0.0/16, services of us-east-2", "no route"),
+        ("us-west-1-node-3 -> 172.21.0.0/16, service CIDR of us-east-2", "no route"),
     ),
     Fault(
         "service route to a wrong region",
@@ -481,7 +481,7 @@ ROUTES = [
         ("10.0.1.10, outside us-east-2",),
     ),
     Fault(
-        "own service range from BGP",
+        "own service CIDR from BGP",
         lambda w: w.add(
             "forwarding",
             "routes",
@@ -499,7 +499,7 @@ ROUTES = [
         "missing disabled pool",
         lambda w: w.edit("addressing", "pools", gone, where(region=EAST, cidr=network("192.168.64.0/18"))),
         ("NET-ROUTE-013", "NET-ROUTE-014"),
-        ("us-east-1: pool for 192.168.64.0/18, the pod range of us-east-2", "there is no such pool"),
+        ("us-east-1: pool for 192.168.64.0/18, the pod CIDR of us-east-2", "IPPool not found"),
     ),
     Fault(
         "remote pool enabled",
@@ -518,7 +518,7 @@ ROUTES = [
             where(region=EAST, name="fed-ipv4-us-east-2"),
         ),
         ("NET-ROUTE-013",),
-        ("vxlan always, as in its own cluster", "none never"),
+        ("vxlan always, as in the remote cluster", "none never"),
     ),
     Fault(
         "foreign disabled pool",
@@ -537,7 +537,7 @@ ROUTES = [
             where(region=EAST, name="fed-ipv4-us-east-2"),
         ),
         ("NET-ROUTE-014", "NET-ROUTE-013"),
-        ("fed-ipv4-us-east-2", "natOutgoing on"),
+        ("fed-ipv4-us-east-2", "natOutgoing: true"),
     ),
     Fault(
         "tunnel source missing",
@@ -548,7 +548,7 @@ ROUTES = [
             where(region=EAST),
         ),
         ("NET-ROUTE-015",),
-        ("us-east-1", "10.1.1.0/24, the nodes of us-east-2"),
+        ("us-east-1", "10.1.1.0/24, the node subnet of us-east-2"),
     ),
     Fault(
         "tunnel sources too wide",
@@ -559,7 +559,7 @@ ROUTES = [
             where(region=EAST),
         ),
         ("NET-ROUTE-015",),
-        ("us-east-1", "accepts them from 10.0.0.0/8 too"),
+        ("us-east-1", "unplanned tunnel source 10.0.0.0/8"),
     ),
     Fault(
         "packet filter of one node out of date",
@@ -576,7 +576,7 @@ ROUTES = [
 
 
 def leaked(prefix: str):
-    """All nodes of one cluster learn a prefix from another, which they should not."""
+    """Return a fault in which us-east-2 leaks a prefix to all nodes of us-east-1."""
     return lambda w: w.add(
         "routing",
         "routes",
@@ -602,20 +602,20 @@ LEAKS = {
     "prefix leaked": (
         "203.0.113.0/24",
         "203.0.113.0/24 on all 4 nodes of us-east-1",
-        "no range of the plan",
+        "outside all planned CIDRs",
         "AS 64513",
     ),
     "default route exchanged": ("0.0.0.0/0", "the default route", "us-east-2-node-1"),
-    "underlay leaked": ("10.1.0.0/16", "overlaps the network 10.1.0.0/16 of us-east-2"),
-    "part of a block": ("192.168.64.128/27", "a part of block 192.168.64.128/26, which us-east-2-node-2 owns"),
-    "block that nobody owns": ("192.168.99.0/26", "a block of us-east-2 that no node owns"),
-    "part of a service range": ("172.21.3.0/24", "overlaps the service range 172.21.0.0/16"),
-    "block announced by another cluster": ("192.168.128.128/26", "it belongs to us-west-1", "AS 64513"),
+    "underlay leaked": ("10.1.0.0/16", "overlaps the VPC CIDR 10.1.0.0/16 of us-east-2"),
+    "part of a block": ("192.168.64.128/27", "a subnet of block 192.168.64.128/26, owned by us-east-2-node-2"),
+    "unowned block": ("192.168.99.0/26", "a block of us-east-2 that no node owns"),
+    "part of a service CIDR": ("172.21.3.0/24", "overlaps the service CIDR 172.21.0.0/16"),
+    "block announced by another cluster": ("192.168.128.128/26", "belongs to us-west-1", "AS 64513"),
 }
 EXCHANGE = [
-    *(Fault(name, leaked(prefix), ("NET-ROUTE-016",), tuple(says)) for name, (prefix, *says) in LEAKS.items()),
+    *(Fault(name, leaked(prefix), ("NET-ROUTE-016",), tuple(texts)) for name, (prefix, *texts) in LEAKS.items()),
     Fault(
-        "detour through the third cluster",
+        "transit through the third cluster",
         lambda w: w.edit(
             "routing",
             "routes",
@@ -688,7 +688,7 @@ PODS = [
         ),
     ),
     Fault(
-        "nodes of one cluster apart",
+        "intra-cluster traffic dropped",
         lambda w: lose(w, on_pods(lambda s, t, p: s.region == t.region == EAST and t.node == "us-east-1-node-4")),
         ("NET-POD-006",),
         ("-> pod on us-east-1-node-4 (192.168.1.2)", "3 x no answer"),
@@ -710,7 +710,7 @@ PODS = [
         ("pod on us-east-1-node-2 (192.168.0.130) -> us-east-2", "SNAT to its node IP"),
     ),
     Fault(
-        "gateway on the way",
+        "extra gateway hop",
         lambda w: w.edit(
             "reachability",
             "probes",
@@ -725,7 +725,7 @@ PODS = [
         ("all 4 pods of us-east-1 -> all 4 pods of us-west-1", "TTL 60", "gateway"),
     ),
     Fault(
-        "remote service silent",
+        "remote service unreachable",
         lambda w: w.edit(
             "paths", "services", lambda p: replace(p, outcome=ProbeOutcome.DROPPED), where(target_region=WEST)
         ),
@@ -733,7 +733,7 @@ PODS = [
         ("kube-dns of us-west-1 (172.22.0.10:53)", "no answer over"),
     ),
     Fault(
-        "no way out",
+        "egress dropped",
         lambda w: w.edit("paths", "egress", lambda p: replace(p, outcome=ProbeOutcome.DROPPED, seen_source=None)),
         ("NET-POD-009",),
         ("198.51.100.10:80", "no answer"),
@@ -779,16 +779,16 @@ PODS = [
 FAULTS = [*ADDRESSING, *SESSIONS, *ROUTES, *EXCHANGE, *PODS]
 
 
-def test_nothing_is_wrong_with_a_perfect_mesh():
-    told = verdicts(PERFECT)
-    assert set(told) - having(Outcome.MET, told) == having(Outcome.WAIVED, told) == {"NET-ROUTE-004"}
+def test_healthy_mesh_has_no_violations():
+    results = verdicts(PERFECT)
+    assert set(results) - having(Outcome.MET, results) == having(Outcome.WAIVED, results) == {"NET-ROUTE-004"}
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name.replace(" ", "-"))
-def test_a_fault_turns_what_speaks_of_it_and_nothing_else_and_is_told_in_few_findings(fault):
-    told = verdicts(fault.break_it(PERFECT))
-    assert having(Outcome.VIOLATED, told) == set(fault.violates)
-    findings = told[fault.violates[0]].findings
+def test_fault_violates_expected_requirements(fault):
+    results = verdicts(fault.break_it(PERFECT))
+    assert having(Outcome.VIOLATED, results) == set(fault.violates)
+    findings = results[fault.violates[0]].findings
     assert len(findings) <= 24
-    text = "\n".join(f"{each.subject}: {each.expected}; {each.observed}; {each.cause}" for each in findings)
-    assert [words for words in fault.says if words not in text] == []
+    text = "\n".join(f"{item.subject}: {item.expected}; {item.observed}; {item.cause}" for item in findings)
+    assert [message for message in fault.says if message not in text] == []

@@ -1,4 +1,4 @@
-"""What was not seen is never called met, and never called violated."""
+"""Test that missing facts make verdicts inconclusive, never met or violated."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ PERFECT = perfect()
 
 
 def without_facts(world):
-    """A world of which nothing was observed, and nobody says why."""
+    """Return a copy with all facts and gaps removed."""
     emptied = {}
     for family in fields(world):
         facts = getattr(world, family.name)
@@ -30,12 +30,12 @@ def outcomes(world):
 
 
 def inconclusive(world):
-    told = outcomes(world)
-    assert Outcome.VIOLATED not in told.values()
-    return {requirement for requirement, outcome in told.items() if outcome is Outcome.INCONCLUSIVE}
+    results = outcomes(world)
+    assert Outcome.VIOLATED not in results.values()
+    return {requirement for requirement, outcome in results.items() if outcome is Outcome.INCONCLUSIVE}
 
 
-def test_no_facts_prove_nothing():
+def test_empty_facts_are_inconclusive():
     assert set(outcomes(without_facts(PERFECT)).values()) == {Outcome.INCONCLUSIVE}
 
 
@@ -54,7 +54,7 @@ def test_no_facts_prove_nothing():
         ("reachability", {"NET-POD-001", "NET-POD-004", "NET-POD-005"}),
     ],
 )
-def test_a_gap_in_what_the_api_tells_leaves_its_requirements_open(family, area):
+def test_api_error_is_inconclusive(family, area):
     gap = Gap("us-east-2", "ippools", "forbidden: cannot list resource")
     world = PERFECT.add(family, "gaps", gap)
     assert area <= inconclusive(world)
@@ -63,34 +63,34 @@ def test_a_gap_in_what_the_api_tells_leaves_its_requirements_open(family, area):
     assert "us-east-2" in verdict.observed
 
 
-def test_a_node_whose_daemon_did_not_answer_is_not_known_from_the_other_end():
+def test_unobserved_bgp_client_is_inconclusive():
     world = (
         PERFECT.edit("routing", "sessions", gone, lambda s: s.node == "us-east-1-node-3")
         .edit("routing", "routes", gone, lambda r: r.node == "us-east-1-node-3")
         .add("routing", "gaps", Gap("us-east-1", "node us-east-1-node-3: BGP sessions", "birdcl: connection refused"))
     )
-    told = verdicts(world)
-    assert told["NET-ROUTE-005"].outcome is Outcome.INCONCLUSIVE
-    assert told["NET-ROUTE-016"].outcome is Outcome.INCONCLUSIVE
-    assert "birdcl: connection refused" in told["NET-ROUTE-016"].observed
+    results = verdicts(world)
+    assert results["NET-ROUTE-005"].outcome is Outcome.INCONCLUSIVE
+    assert results["NET-ROUTE-016"].outcome is Outcome.INCONCLUSIVE
+    assert "birdcl: connection refused" in results["NET-ROUTE-016"].observed
 
 
-def test_a_reflector_whose_daemon_did_not_answer_leaves_its_sessions_open():
+def test_unobserved_reflector_is_inconclusive():
     world = PERFECT.edit("routing", "sessions", gone, lambda s: s.node == "us-east-1-node-1").edit(
         "routing", "routes", gone, lambda r: r.node == "us-east-1-node-1"
     )
     assert "NET-ROUTE-006" in inconclusive(world)
 
 
-def test_a_node_without_sessions_that_did_answer_is_a_fault():
+def test_observed_node_without_sessions_is_violated():
     world = PERFECT.edit("routing", "sessions", gone, lambda s: "us-east-1-node-3" in s.node)
     verdict = verdicts(world)["NET-ROUTE-005"]
     assert verdict.outcome is Outcome.VIOLATED
-    assert "there is no such session" in verdict.observed
-    assert "has not taken it up" in (verdict.cause or "")
+    assert "session not configured" in verdict.observed
+    assert "has not applied it" in (verdict.cause or "")
 
 
-def test_a_node_whose_kernel_was_not_read_leaves_routes_open():
+def test_unobserved_fib_is_inconclusive():
     world = PERFECT.edit("forwarding", "routes", gone, lambda r: r.node == "us-west-1-node-2")
     assert inconclusive(world) == {
         "NET-ROUTE-008",
@@ -101,7 +101,7 @@ def test_a_node_whose_kernel_was_not_read_leaves_routes_open():
     }
 
 
-def test_a_violation_stands_in_spite_of_gaps():
+def test_violation_takes_precedence_over_gaps():
     world = PERFECT.edit("forwarding", "routes", gone, lambda r: r.node == "us-west-1-node-2").edit(
         "forwarding", "routes", gone, lambda r: r.node == "us-east-1-node-2" and r.protocol == "bird" and r.gateways
     )
@@ -110,7 +110,7 @@ def test_a_violation_stands_in_spite_of_gaps():
     assert any("us-west-1-node-2" in finding.subject for finding in verdict.findings)
 
 
-def test_a_tunnel_whose_far_end_cannot_be_told_is_no_next_hop():
+def test_unresolved_tunnel_endpoint_is_inconclusive():
     world = PERFECT.edit(
         "forwarding",
         "routes",
@@ -120,13 +120,13 @@ def test_a_tunnel_whose_far_end_cannot_be_told_is_no_next_hop():
     assert inconclusive(world) == {"NET-ROUTE-009", "NET-ROUTE-011"}
 
 
-def test_a_device_that_is_not_listed_is_of_no_known_kind():
+def test_unknown_device_is_inconclusive():
     world = PERFECT.edit("forwarding", "links", gone, lambda link: link.node == "us-east-1-node-2")
     assert inconclusive(world) == {"NET-ROUTE-010", "NET-MTU-011"}
 
 
 def unwell(world, node, lost):
-    """The agent on a node has no positive control, and some of the probes to or from it got no answer."""
+    """Fail the positive control of a node's probe agent, and drop the probes that `lost` selects."""
     ends = world.reachability.endpoints
     index = next(i for i, end in enumerate(ends) if end.node == node and not end.on_host)
     return world.edit(
@@ -139,17 +139,17 @@ def unwell(world, node, lost):
     )
 
 
-def test_what_an_unwell_agent_did_not_reach_proves_nothing():
+def test_loss_from_unhealthy_agent_is_inconclusive():
     world = unwell(PERFECT, "us-east-1-node-2", lambda p, index: p.source == index)
     assert {"NET-POD-001", "NET-POD-002", "NET-POD-003", "NET-POD-005", "NET-POD-006"} <= inconclusive(world)
 
 
-def test_not_reaching_an_unwell_agent_proves_nothing():
+def test_loss_to_unhealthy_agent_is_inconclusive():
     world = unwell(PERFECT, "us-east-1-node-2", lambda p, index: p.target == index)
     assert {"NET-POD-001", "NET-POD-002", "NET-POD-003", "NET-POD-005", "NET-POD-006"} <= inconclusive(world)
 
 
-def test_an_unwell_agent_that_lost_nothing_is_believed():
+def test_failed_control_without_loss_is_conclusive():
     index = 0
     world = PERFECT.edit(
         "reachability", "agents", lambda a: replace(a, loopback_ok=False), lambda a: a.endpoint == index
@@ -157,14 +157,14 @@ def test_an_unwell_agent_that_lost_nothing_is_believed():
     assert inconclusive(world) == set()
 
 
-def test_an_agent_that_had_to_be_started_again_is_told_and_changes_nothing():
+def test_agent_retry_is_only_a_warning():
     world = PERFECT.edit("reachability", "agents", lambda a: replace(a, retries=2), lambda a: a.endpoint == 0)
     verdict = verdicts(world)["NET-POD-001"]
     assert verdict.outcome is Outcome.MET
     assert [warning.endswith("was retried 2 times") for warning in verdict.warnings] == [True]
 
 
-def test_an_agent_that_gave_no_result_leaves_its_pairs_open():
+def test_missing_agent_result_is_inconclusive():
     ends = PERFECT.reachability.endpoints
     world = PERFECT.edit(
         "reachability",
@@ -181,7 +181,7 @@ def test_an_agent_that_gave_no_result_leaves_its_pairs_open():
     assert "pod is gone" in verdicts(world)["NET-POD-001"].observed
 
 
-def test_probes_that_were_never_made_are_missed():
+def test_missing_probes_are_inconclusive():
     ends = PERFECT.reachability.endpoints
     world = PERFECT.edit(
         "reachability",
@@ -192,31 +192,31 @@ def test_probes_that_were_never_made_are_missed():
     assert inconclusive(world) == {"NET-POD-003"}
 
 
-def test_a_node_without_a_probe_pod_is_missed():
-    lonely = next(i for i, end in enumerate(PERFECT.reachability.endpoints) if end.node == "us-west-1-node-4")
-    world = PERFECT.edit("reachability", "probes", gone, lambda p: lonely in (p.source, p.target))
+def test_node_without_probe_pod_is_inconclusive():
+    unprobed = next(i for i, end in enumerate(PERFECT.reachability.endpoints) if end.node == "us-west-1-node-4")
+    world = PERFECT.edit("reachability", "probes", gone, lambda p: unprobed in (p.source, p.target))
     assert "NET-POD-005" in inconclusive(world)
-    told = verdicts(world)["NET-POD-005"]
+    verdict = verdicts(world)["NET-POD-005"]
     assert any(
-        "us-west-1-node-4" in finding.observed or "us-west-1-node-4" in finding.subject for finding in told.findings
+        "us-west-1-node-4" in finding.observed or "us-west-1-node-4" in finding.subject for finding in verdict.findings
     )
 
 
-def test_inconclusive_knocks_elsewhere_are_gaps():
+def test_service_and_egress_probe_errors_are_gaps():
     world = PERFECT.edit(
         "paths", "services", lambda p: replace(p, outcome=ProbeOutcome.INCONCLUSIVE, detail="agent died")
     ).edit("paths", "egress", lambda p: replace(p, outcome=ProbeOutcome.INCONCLUSIVE, detail="agent died"))
     assert inconclusive(world) == {"NET-POD-008", "NET-POD-009"}
 
 
-def test_a_cluster_without_reflector_leaves_its_sessions_to_the_requirement_that_wants_one():
+def test_sessions_without_reflector_are_inconclusive():
     world = PERFECT.edit("inventory", "nodes", lambda n: replace(n, labels=()), lambda n: n.region == "us-east-2")
-    told = outcomes(world)
-    assert {requirement for requirement, outcome in told.items() if outcome is Outcome.VIOLATED} == {
+    results = outcomes(world)
+    assert {requirement for requirement, outcome in results.items() if outcome is Outcome.VIOLATED} == {
         "NET-ROUTE-003",
         "NET-ROUTE-004",
         "NET-ROUTE-007",
         "MESH-CP-016",
     }
-    assert told["NET-ROUTE-005"] is Outcome.INCONCLUSIVE
-    assert told["NET-ROUTE-006"] is Outcome.INCONCLUSIVE
+    assert results["NET-ROUTE-005"] is Outcome.INCONCLUSIVE
+    assert results["NET-ROUTE-006"] is Outcome.INCONCLUSIVE

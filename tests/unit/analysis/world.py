@@ -1,4 +1,4 @@
-"""A whole mesh as facts: perfect as the plan has it, and every way to break it that a judge must notice."""
+"""Build synthetic facts for a healthy Calico mesh, with helpers to inject faults."""
 
 from __future__ import annotations
 
@@ -52,12 +52,11 @@ from lab.topology import LabNode, LabTopology, aws_calico
 
 TUNNEL = "vxlan.calico"
 TCP_PORT = 30123
-LOOPBACK_OK = True
 
 
 @dataclass(frozen=True)
 class World:
-    """The plan, and facts of every family."""
+    """A plan and the facts that the network judges need."""
 
     plan: Plan
     inventory: Inventory
@@ -74,9 +73,9 @@ class World:
     mtu: Mtu = field(default_factory=Mtu)
 
     def edit(self, family: str, collection: str, change: Callable, where: Callable = lambda item: True) -> World:
-        """A world in which `change` was applied to the items that `where` picks; items changed to None are gone.
+        """Return a copy with `change` applied to the items that match `where`. A result of None removes the item.
 
-        Raises AssertionError when there was nothing to change: a test that breaks nothing proves nothing.
+        Raises AssertionError if no item matches, so that a test cannot pass vacuously.
         """
         facts = getattr(self, family)
         items = getattr(facts, collection)
@@ -86,24 +85,24 @@ class World:
         return replace(self, **{family: replace(facts, **{collection: kept})})
 
     def add(self, family: str, collection: str, *items: object) -> World:
-        """A world with more of something."""
+        """Return a copy with items appended to a collection."""
         facts = getattr(self, family)
         return replace(self, **{family: replace(facts, **{collection: (*getattr(facts, collection), *items)})})
 
 
 def gone(_item: object) -> None:
-    """A change: the item is gone."""
+    """Remove the item when passed to `edit` as its change."""
 
 
-def where(**wanted: object) -> Callable:
-    """Picks items by their attributes."""
-    return lambda item: all(getattr(item, name) == value for name, value in wanted.items())
+def where(**attributes: object) -> Callable:
+    """Return a predicate that matches items by attribute values."""
+    return lambda item: all(getattr(item, name) == value for name, value in attributes.items())
 
 
-def lose(w: World, lost: Callable[[Endpoint, Endpoint, Probe], bool], outcome=ProbeOutcome.DROPPED) -> World:
-    """Probes that do not come through any more."""
-    ends = w.reachability.endpoints
-    return w.edit(
+def lose(world: World, lost: Callable[[Endpoint, Endpoint, Probe], bool], outcome=ProbeOutcome.DROPPED) -> World:
+    """Return a copy in which the probes that match `lost(source, target, probe)` fail."""
+    ends = world.reachability.endpoints
+    return world.edit(
         "reachability",
         "probes",
         lambda p: replace(p, outcome=outcome, rtt=None, seen_source=None, ttl=None),
@@ -112,7 +111,7 @@ def lose(w: World, lost: Callable[[Endpoint, Endpoint, Probe], bool], outcome=Pr
 
 
 def perfect(*, regions: int = 3, nodes: int = 4, pods_per_node: int = 1) -> World:
-    """Facts of the `aws-calico` lab, as they are when nothing is wrong."""
+    """Return the facts of a healthy `aws-calico` lab."""
     topology = aws_calico("demo", regions=regions, nodes=nodes)
     matrix = _matrix(topology, pods_per_node)
     inventory = _inventory(topology, matrix)
@@ -260,8 +259,8 @@ def _rib(topology: LabTopology) -> tuple[RibRoute, ...]:
     routes = []
     for node in topology.nodes:
         reflector = topology.region(node.region).nodes[0]
-        here = key(node)
-        routes.append(RibRoute(**here, prefix=node.block, protocol="static1", kind="blackhole", best=True))
+        location = key(node)
+        routes.append(RibRoute(**location, prefix=node.block, protocol="static1", kind="blackhole", best=True))
         for other in topology.nodes:
             if other is node:
                 continue
@@ -272,7 +271,7 @@ def _rib(topology: LabTopology) -> tuple[RibRoute, ...]:
             sender = topology.region(other.region).nodes[0] if node.is_reflector else reflector
             routes += [
                 RibRoute(
-                    **here,
+                    **location,
                     prefix=prefix,
                     protocol=f"Node_{str(sender.address).replace('.', '_')}",
                     kind="unicast",
@@ -288,7 +287,7 @@ def _rib(topology: LabTopology) -> tuple[RibRoute, ...]:
 
 
 def tunnel_route(node: LabNode, prefix: IPv4Network, owner: LabNode) -> FibRoute:
-    """A route as the lab's nodes hold it: through the tunnel device to the owner's end of the tunnel."""
+    """Return a VXLAN route via the owner's tunnel address."""
     return FibRoute(
         **key(node),
         prefix=prefix,
@@ -304,26 +303,26 @@ def tunnel_route(node: LabNode, prefix: IPv4Network, owner: LabNode) -> FibRoute
 def _forwarding(topology: LabTopology) -> Forwarding:
     routes, links, sets = [], [], []
     for node in topology.nodes:
-        here, region = key(node), topology.region(node.region)
+        location, region = key(node), topology.region(node.region)
         links += [
-            Link(**here, name="eth0", kind="veth", mtu=1500, up=True, addresses=(node.address,)),
-            Link(**here, name=TUNNEL, kind="vxlan", mtu=1450, up=True, addresses=(node.tunnel_address,)),
-            Link(**here, name="cali0123456789a", kind="veth", mtu=1450, up=True),
+            Link(**location, name="eth0", kind="veth", mtu=1500, up=True, addresses=(node.address,)),
+            Link(**location, name=TUNNEL, kind="vxlan", mtu=1450, up=True, addresses=(node.tunnel_address,)),
+            Link(**location, name="cali0123456789a", kind="veth", mtu=1450, up=True),
         ]
         routes += [
             FibRoute(
-                **here,
+                **location,
                 prefix=IPv4Network("0.0.0.0/0"),
                 kind="unicast",
                 protocol="static",
                 gateways=((region.gateway, "eth0"),),
             ),
             FibRoute(
-                **here, prefix=region.plan.node_cidr, kind="unicast", protocol="kernel", gateways=((None, "eth0"),)
+                **location, prefix=region.plan.node_cidr, kind="unicast", protocol="kernel", gateways=((None, "eth0"),)
             ),
-            FibRoute(**here, prefix=node.block, kind="blackhole", protocol="bird", metric=32),
+            FibRoute(**location, prefix=node.block, kind="blackhole", protocol="bird", metric=32),
             FibRoute(
-                **here,
+                **location,
                 prefix=IPv4Network(node.block[1]),
                 kind="unicast",
                 protocol="boot",
@@ -336,7 +335,7 @@ def _forwarding(topology: LabTopology) -> Forwarding:
                 routes.append(tunnel_route(node, other.block, other))
                 routes.append(
                     FibRoute(
-                        **here,
+                        **location,
                         prefix=host,
                         kind="unicast",
                         protocol="boot",
@@ -349,9 +348,9 @@ def _forwarding(topology: LabTopology) -> Forwarding:
             for other in topology.regions
             if other is not region
         ]
-        foreign = tuple(other.node_cidr for other in topology.plan.others(node.region))
+        remote = tuple(other.node_cidr for other in topology.plan.others(node.region))
         local = tuple(IPv4Network(other.address) for other in region.nodes)
-        sets.append(FilterSet(**here, name="cali40all-vxlan-net", members=(*local, *foreign)))
+        sets.append(FilterSet(**location, name="cali40all-vxlan-net", members=(*local, *remote)))
     return Forwarding(tuple(routes), tuple(links), tuple(sets))
 
 
@@ -372,16 +371,16 @@ def _matrix(topology: LabTopology, pods_per_node: int) -> ReachabilityMatrix:
             probes.append(Probe(a, b, icmp, 0, is_open, 0.0004, ttl=ttl))
             probes.append(Probe(a, b, tcp, TCP_PORT, is_open, 0.0005, seen_source=source.address))
             probes.append(Probe(a, b, udp, TCP_PORT, is_open, 0.0005, seen_source=source.address))
-    agents = tuple(AgentHealth(index, LOOPBACK_OK) for index in range(len(endpoints)))
+    agents = tuple(AgentHealth(index, loopback_ok=True) for index in range(len(endpoints)))
     return ReachabilityMatrix(tuple(endpoints), tuple(probes), agents)
 
 
 def _components(topology: LabTopology) -> Components:
     return Components(
         tuple(
-            Component(region.name, name, True, wanted, wanted, "v3.24.5")
+            Component(region.name, name, True, replicas, replicas, "v3.24.5")
             for region in topology.regions
-            for name, wanted in (("calico-node", len(region.nodes)), ("calico-typha", 1))
+            for name, replicas in (("calico-node", len(region.nodes)), ("calico-typha", 1))
         ),
         tuple(
             Datapath(node.region, node.name, "tunnel", "vxlan", 4789, 4096, masquerades=True) for node in topology.nodes
@@ -406,7 +405,7 @@ def _paths(topology: LabTopology, matrix: ReachabilityMatrix) -> Paths:
 
 
 def packet_sizes(plan: Plan, matrix: ReachabilityMatrix) -> Mtu:
-    """Paths between regions that take 1450 bytes between pods and 1500 between nodes, and transfers that flow."""
+    """Return cross-region facts with a PMTU of 1450 for pods and 1500 for nodes, and successful bulk transfers."""
 
     def path(source: Endpoint, target: Endpoint) -> PathMtu:
         size = 1500 if source.on_host else 1450

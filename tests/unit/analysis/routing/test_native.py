@@ -1,4 +1,4 @@
-"""Native routing: what its judges accept, and a fault for each."""
+"""Test the judges and observers for `cni.kind: native`."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def route(prefix, kind, *gateways):
 
 
 @pytest.mark.parametrize(
-    ("routes", "outcome", "says"),
+    ("routes", "outcome", "message"),
     [
         (DEFAULTS, Outcome.MET, "24"),
         (DEFAULTS[1:], Outcome.INCONCLUSIVE, NODE.name),
@@ -51,10 +51,10 @@ def route(prefix, kind, *gateways):
         ((*DEFAULTS, route("192.168.0.0/16", "unicast", (None, "docker0"))), Outcome.VIOLATED, "on-link at docker0"),
     ],
 )
-def test_node_routes(routes, outcome, says):
+def test_node_routes(routes, outcome, message):
     verdict = native.judge_node_routes(PLAN, WORLD.inventory, Forwarding(routes, ()))
     assert verdict.outcome is outcome
-    assert says in verdict.observed
+    assert message in verdict.observed
 
 
 def with_routes(routes_of):
@@ -98,18 +98,18 @@ def node(*cidrs):
 
 
 def test_blocks_are_the_pod_cidrs_of_nodes():
-    seen = read_addressing(EAST, [node("192.168.64.0/26", "fd00::/64")], [])
-    assert [block.cidr for block in seen.blocks] == [network("192.168.64.0/26")]
-    assert allocation.judge_blocks_in_own_range(PLAN, seen).outcome is Outcome.VIOLATED
+    addressing = read_addressing(EAST, [node("192.168.64.0/26", "fd00::/64")], [])
+    assert [block.cidr for block in addressing.blocks] == [network("192.168.64.0/26")]
+    assert allocation.judge_blocks_in_own_range(PLAN, addressing).outcome is Outcome.VIOLATED
 
 
 def test_addresses_from_the_vpc_must_be_declared():
     pod = {"metadata": {"name": "p", "namespace": "n"}, "spec": {"nodeName": "n"}, "status": {"podIP": "10.0.1.77"}}
     assert "block_size: 32" in read_addressing(EAST, [node()], [pod]).gaps[0].error
     region = replace(EAST, block_size=32, pod_cidr=EAST.node_cidr)
-    seen = read_addressing(region, [node()], [pod])
-    assert [block.cidr for block in seen.blocks] == [network("10.0.1.77/32")]
-    verdict = allocation.judge_ranges_apart(replace(PLAN, regions=(region,)), seen, WORLD.configuration)
+    addressing = read_addressing(region, [node()], [pod])
+    assert [block.cidr for block in addressing.blocks] == [network("10.0.1.77/32")]
+    verdict = allocation.judge_ranges_apart(replace(PLAN, regions=(region,)), addressing, WORLD.configuration)
     assert verdict.outcome is Outcome.MET
 
 
