@@ -70,7 +70,7 @@ ROUTES = [
             "configuration", "dns_forwards", DnsForward(WEST, "northeurope.svc.cluster.local", ((CLUSTER_DNS, 53),))
         ),
         ("NET-ADDR-004",),
-        ("westus: DNS zone northeurope.svc.cluster.local", "10.43.0.10:53", "NodePorts"),
+        ("westus: DNS zone northeurope.svc.cluster.local", "10.43.0.10:53", "such as a NodePort"),
     ),
     Fault(
         "pod started before the CNI",
@@ -78,7 +78,7 @@ ROUTES = [
             "inventory", "pods", Pod(EAST, "kube-system", "coredns", NODE, address("10.42.0.3"), False, "Running", True)
         ),
         ("NET-ADDR-006",),
-        ("kube-system/coredns", "10.42.0.3", "before the CNI"),
+        ("kube-system/coredns", "10.42.0.3", "predates the CNI"),
     ),
     Fault(
         "cluster id used twice",
@@ -176,7 +176,7 @@ ROUTES = [
             where(node=NODE, prefix=OTHER_BLOCK),
         ),
         ("NET-ROUTE-009",),
-        (NODE, "10.11.2.0/24", "leads to westus/crdb-westus-node1 (10.2.1.4)"),
+        (NODE, "10.11.2.0/24", "next hop westus/crdb-westus-node1 (10.2.1.4)"),
     ),
     Fault(
         "stale tunnel endpoint",
@@ -187,7 +187,7 @@ ROUTES = [
             where(prefix=OTHER_BLOCK),
         ),
         ("NET-ROUTE-009",),
-        ("10.2.1.77, which is no node",),
+        ("10.2.1.77 (not a node)",),
     ),
     Fault(
         "route past the tunnel",
@@ -198,7 +198,7 @@ ROUTES = [
             where(node=NODE, prefix=OTHER_BLOCK),
         ),
         ("NET-ROUTE-010",),
-        (NODE, "leaves by eth0"),
+        (NODE, "output device eth0"),
     ),
     Fault(
         "route into another cluster's services",
@@ -216,7 +216,7 @@ ROUTES = [
             ),
         ),
         ("NET-ROUTE-011",),
-        (NODE, "10.43.0.0/24", "no route: every node serves ClusterIPs itself", "10.2.1.4"),
+        (NODE, "10.43.0.0/24", "no route: each node translates ClusterIPs locally", "10.2.1.4"),
     ),
     Fault(
         "service range advertised",
@@ -227,7 +227,7 @@ ROUTES = [
             where(region=NORTH),
         ),
         ("NET-ROUTE-011",),
-        ("northeurope", "to advertise no service range"),
+        ("northeurope", "to advertise no service CIDR"),
     ),
     Fault(
         "node masquerades what goes to pods",
@@ -243,7 +243,7 @@ ROUTES = [
             ),
         ),
         ("NET-ROUTE-014", "NET-POD-004"),
-        (f"{NODE} -> pods of westus", "seen as 10.1.1.5", "rewrites the source"),
+        (f"{NODE} -> pods of westus", "SNAT to 10.1.1.5", "the node masquerades"),
     ),
     Fault(
         "tunnel peer outside the mesh",
@@ -610,7 +610,7 @@ def test_a_cluster_without_a_name_in_the_plan_is_expected_under_its_region_s():
     nameless = tuple(replace(region, cluster_name=None) for region in PERFECT.plan.regions)
     verdict = verdicts(replace(PERFECT, plan=replace(PERFECT.plan, regions=nameless)))["NET-ROUTE-001"]
     assert verdict.findings[0].observed == "cluster name crdb-cilium-eastus"
-    assert "has no cluster_name for it" in (verdict.cause or "")
+    assert "has no cluster_name for this region" in (verdict.cause or "")
 
 
 def test_a_kvstoremesh_cache_is_no_mixture():
