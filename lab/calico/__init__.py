@@ -1,1 +1,1 @@
-"""Stand-ins for the parts of calico-node: confd (BIRD configuration), Felix (data plane), the CNI plugin and IPAM."""
+"""Simulate Calico: confd, Felix, the CNI plugin, IPAM, Typha, kube-controllers and the Tigera operator."""

@@ -1,4 +1,4 @@
-"""Signed BGP sessions: which Secret holds the password, and whether this machine's kernel can sign TCP segments."""
+"""Name the Secret that holds the BGP password, and detect kernel support for TCP MD5 signatures."""
 
 from __future__ import annotations
 
@@ -7,24 +7,23 @@ import struct
 from functools import cache
 
 BGP_SECRET = "bgp-secrets"  # noqa: S105 - a name
-"""The one Secret whose values BGPPeers may name: calico-node may read it and no other (a Role says so)."""
+"""The only Secret that calico-node's Role may read, and so the only one that a BGPPeer can reference."""
 
 BGP_PASSWORD_KEY = "mesh"  # noqa: S105 - a name
 BGP_SECRET_NAMESPACE = "calico-system"  # noqa: S105 - a name
 _TCP_MD5SIG = 14
-_SIGNATURE = struct.Struct(
-    "=H2x4s120xBBHi80s"
-)  # struct tcp_md5sig: peer, flags, prefix length, key length, device, key
+# struct tcp_md5sig: peer, flags, prefix length, key length, device, key
+_SIGNATURE = struct.Struct("=H2x4s120xBBHi80s")
 
 
 @cache
 def kernel_signs_segments() -> bool:
-    """Whether TCP segments can be signed (RFC 2385). Kernels built without CONFIG_TCP_MD5SIG refuse the option."""
+    """Return whether the kernel supports TCP MD5 signatures (RFC 2385, CONFIG_TCP_MD5SIG)."""
     key = b"trial"
-    with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as trial:
+    with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as sock:
         option = _SIGNATURE.pack(socket.AF_INET, socket.inet_aton("127.0.0.1"), 0, 0, len(key), 0, key)
         try:
-            trial.setsockopt(socket.IPPROTO_TCP, _TCP_MD5SIG, option)
+            sock.setsockopt(socket.IPPROTO_TCP, _TCP_MD5SIG, option)
         except OSError:
             return False
     return True

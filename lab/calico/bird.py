@@ -1,4 +1,4 @@
-"""BIRD's control socket: one command, one answer."""
+"""Send commands to BIRD's control socket."""
 
 from __future__ import annotations
 
@@ -14,27 +14,27 @@ _ERROR_CODES = range(8000, 10000)
 
 
 class BirdError(Exception):
-    """BIRD is not there or does not answer; the text tells which."""
+    """BIRD is unreachable or did not respond."""
 
 
 class BirdRefusedError(BirdError):
-    """BIRD does not accept its configuration; the text says where and why."""
+    """BIRD rejected its configuration file."""
 
 
 @dataclass(frozen=True)
 class Reply:
-    """What BIRD answered: its final code (8xxx: it cannot, 9xxx: it does not understand) and the text."""
+    """A reply and its final code (8xxx: runtime error, 9xxx: parse error)."""
 
     code: int
     lines: tuple[str, ...]
 
 
 async def reconfigure(control: Path) -> None:
-    """Make BIRD read its configuration file again; sessions that did not change stay up.
+    """Reload BIRD's configuration file. Unchanged sessions stay up.
 
     Raises:
-        BirdRefusedError: the file is wrong; BIRD goes on as before.
-        BirdError: BIRD does not answer.
+        BirdConfigError: the file is invalid; BIRD keeps its previous configuration.
+        BirdError: BIRD does not respond.
     """
     reply = await asyncio.to_thread(query, control, "configure")
     if reply.code in _ERROR_CODES:
@@ -42,10 +42,10 @@ async def reconfigure(control: Path) -> None:
 
 
 def query(control: Path, command: str, within: timedelta = PATIENCE) -> Reply:
-    """Put one command to the BIRD that listens on the socket.
+    """Send one command to the control socket and return the reply.
 
     Raises:
-        BirdError: nobody listens there, or it falls silent for that long before its answer is whole.
+        BirdError: the connection failed, timed out or closed before the reply was complete.
     """
     try:
         with socket.socket(socket.AF_UNIX) as connection:
@@ -57,13 +57,13 @@ def query(control: Path, command: str, within: timedelta = PATIENCE) -> Reply:
                 stream.flush()
                 return _reply(stream)
     except TimeoutError:
-        raise BirdError(f"{control}: no answer to {command!r} within {within.total_seconds():g} s") from None
+        raise BirdError(f"{control}: no reply to {command!r} within {within.total_seconds():g} s") from None
     except OSError as error:
         raise BirdError(f"{control}: {error.strerror or error}") from None
 
 
 def _reply(stream: Iterable[str]) -> Reply:
-    """Read up to the line whose code is followed by a blank; lines that begin with a blank have the code before."""
+    """Read up to the final line, whose code is followed by a space. Continuation lines start with a space."""
     lines = []
     for line in stream:
         text = line.rstrip("\n")
@@ -72,5 +72,5 @@ def _reply(stream: Iterable[str]) -> Reply:
             continue
         lines.append(text[5:])
         if text[4:5] == " ":
-            return Reply(int(text[:4]), tuple(each for each in lines if each))
-    raise ConnectionAbortedError("it hung up in the middle of an answer")
+            return Reply(int(text[:4]), tuple(filter(None, lines)))
+    raise ConnectionAbortedError("connection closed before the reply was complete")

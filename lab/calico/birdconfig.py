@@ -1,9 +1,9 @@
-"""One node's BIRD configuration, as confd renders it from Calico's objects.
+"""Render a node's BIRD configuration from Calico resources, as confd does.
 
-Two things differ from Calico's own file. It is BIRD 2's dialect; and where Calico's fork of BIRD sends the routes of an
-encapsulated pool into `tunl0`, here a second table resolves BGP next hops to VXLAN tunnel endpoints (VXLAN stands in
-for IPIP, which many kernels lack). As in Calico it is the pool that a prefix lies in, at the receiving node, that
-decides on encapsulation: routes of no known pool leave bare, and the underlay drops what they carry.
+The file differs from Calico's in two ways. It uses BIRD 2 syntax. And where Calico's BIRD fork routes encapsulated
+pools through `tunl0`, a second table resolves BGP next hops to VXLAN tunnel endpoints, because many kernels lack IPIP.
+As in Calico, the IPPools of the node that receives a route determine its encapsulation: traffic for a prefix outside
+every pool is sent unencapsulated, and the underlay drops it.
 """
 
 from __future__ import annotations
@@ -27,15 +27,12 @@ _PACE = {
     Timers.CALICO: "connect delay time 2; connect retry time 5; error wait time 5,30; graceful restart on;",
 }
 _RECOVERY_S = {Timers.FAST: 5, Timers.CALICO: 240}
-"""How long a daemon that starts waits for all its peers before it trusts what it has heard."""
+"""How long BIRD waits for its peers to converge after a graceful restart."""
 
 
 @dataclass(frozen=True)
 class Session:
-    """One BGP session as this node is to hold it. `name` is the protocol's, as confd makes it.
-
-    With a `password` both ends sign their TCP segments (RFC 2385); a session whose ends differ in it never comes up.
-    """
+    """A configured BGP session. `name` is confd's protocol name; `password` is the TCP MD5 key (RFC 2385)."""
 
     name: str
     address: IPv4Address
@@ -48,7 +45,7 @@ class Session:
 
 @dataclass(frozen=True)
 class _Candidate:
-    """A session that one object asks for; `prefix` is the first part of its protocol's name."""
+    """A session requested by one resource. `prefix` starts the protocol name: "Node", "Global" or "Mesh"."""
 
     prefix: str
     address: IPv4Address
@@ -58,13 +55,12 @@ class _Candidate:
 
 
 def sessions(cluster: CalicoCluster, node: CalicoNode) -> tuple[Session, ...]:
-    """The sessions of a node: of the mesh, of its BGPPeers, and the reverse side of other nodes' BGPPeers.
+    """Return a node's sessions, from the node-to-node mesh, its BGPPeers and reverse peerings.
 
-    A peer that several objects name gets one session; a node-specific BGPPeer goes before a global one, and that
-    before the mesh.
+    There is one session per peer address. A node-specific BGPPeer overrides a global one, which overrides the mesh.
     """
-    own_as = _as_number(cluster, node)
-    found: dict[IPv4Address, Session] = {}
+    local_asn = _as_number(cluster, node)
+    by_address: dict[IPv4Address, Session] = {}
     ranked = [
         *_peerings(cluster, node, specific=True),
         *_peerings(cluster, node, specific=False),
@@ -72,11 +68,11 @@ def sessions(cluster: CalicoCluster, node: CalicoNode) -> tuple[Session, ...]:
     ]
     for candidate in ranked:
         address = candidate.address
-        if address == node.address.ip or address in found:
+        if address == node.address.ip or address in by_address:
             continue
         remote = next((other for other in cluster.nodes if other.address.ip == address), None)
-        internal = candidate.as_number == own_as
-        found[address] = Session(
+        internal = candidate.as_number == local_asn
+        by_address[address] = Session(
             name=f"{candidate.prefix}_{str(address).replace('.', '_')}",
             address=address,
             as_number=candidate.as_number,
@@ -87,20 +83,13 @@ def sessions(cluster: CalicoCluster, node: CalicoNode) -> tuple[Session, ...]:
             and (remote is None or remote.reflector_cluster_id != node.reflector_cluster_id),
             password=candidate.password,
         )
-    return tuple(sorted(found.values(), key=lambda session: session.address))
+    return tuple(sorted(by_address.values(), key=lambda session: session.address))
 
 
 def render(
     cluster: CalicoCluster, node: CalicoNode, tunnel_nodes: Iterable[CalicoNode], timers: Timers = Timers.FAST
 ) -> str:
-    """The text of bird.cfg.
-
-    Args:
-        cluster: the node's cluster.
-        node: the node.
-        tunnel_nodes: every node, of any cluster, that a tunnel may lead to.
-        timers: fast ones, or those that Calico renders.
-    """
+    """Return the contents of bird.cfg. `tunnel_nodes` are the nodes of all clusters."""
     blocks = [block.cidr for block in cluster.blocks if block.node == node.name]
     parts = [
         _preamble(node, timers),
@@ -114,22 +103,22 @@ def render(
 
 
 def _peerings(cluster: CalicoCluster, node: CalicoNode, *, specific: bool) -> Iterator[_Candidate]:
-    """The sessions that BGPPeers ask of the node, and the reverse side of what they ask of others."""
+    """Yield the sessions of BGPPeers that select the node, and reverse peerings for those that target it."""
     prefix = "Node" if specific else "Global"
     passwords = dict(cluster.passwords)
     for peer in cluster.peers:
         if (peer.node is not None or peer.node_selector is not None) != specific:
             continue
         password = passwords.get(peer.password) if peer.password else None
-        remote_side = _remote_side(cluster, peer)
+        targets = _remote_side(cluster, peer)
         if _is_local_side(peer, node):
             if peer.peer_ip is not None:
                 as_number = peer.as_number or cluster.bgp.as_number
                 yield _Candidate(prefix, peer.peer_ip, as_number, peer.keep_next_hop, password)
-            for other in remote_side if peer.peer_selector is not None else ():
+            for other in targets if peer.peer_selector is not None else ():
                 as_number = _as_number(cluster, other)
                 yield _Candidate(prefix, other.address.ip, as_number, peer.keep_next_hop, password)
-        if node in remote_side:
+        if node in targets:
             for other in cluster.nodes:
                 if _is_local_side(peer, other):
                     as_number = _as_number(cluster, other)
@@ -151,10 +140,10 @@ def _is_local_side(peer: BgpPeer, node: CalicoNode) -> bool:
 
 
 def _remote_side(cluster: CalicoCluster, peer: BgpPeer) -> tuple[CalicoNode, ...]:
-    """The nodes of the own cluster that a peering points at: they get the reverse side of it by themselves."""
+    """Return the nodes of this cluster that a BGPPeer targets. They peer back automatically."""
     if peer.peer_selector is not None:
-        selects = parse_selector(peer.peer_selector)
-        return tuple(node for node in cluster.nodes if node.matches(selects))
+        selector = parse_selector(peer.peer_selector)
+        return tuple(node for node in cluster.nodes if node.matches(selector))
     return tuple(node for node in cluster.nodes if node.address.ip == peer.peer_ip)
 
 
@@ -163,9 +152,9 @@ def _as_number(cluster: CalicoCluster, node: CalicoNode) -> int:
 
 
 def _preamble(node: CalicoNode, timers: Timers) -> str:
-    # Without a log line BIRD writes to syslog, and with it to the console of the machine: that costs a second.
+    # By default BIRD logs to syslog and from there to the host's console, which takes a second.
     return f"""\
-# Rendered from Calico's objects; a change by hand lasts until one of them changes.
+# Generated from Calico resources. Manual edits are overwritten when one of them changes.
 log stderr all;
 router id {node.address.ip};
 graceful restart wait {_RECOVERY_S[timers]};
@@ -185,11 +174,11 @@ protocol direct direct1 {{
 def _tunnel_table(node: CalicoNode, tunnel_nodes: Iterable[CalicoNode]) -> str:
     routes = "\n".join(
         f"  route {other.address.ip}/32 via {other.tunnel_address}%'{TUNNEL_DEVICE}' onlink;"
-        for other in sorted(tunnel_nodes, key=lambda each: each.address.ip)
+        for other in sorted(tunnel_nodes, key=lambda peer: peer.address.ip)
         if other.tunnel_address is not None and other.address.ip != node.address.ip
     )
     return f"""\
-# Next hop of BGP -> tunnel endpoint.
+# BGP next hop -> tunnel endpoint.
 protocol static tunnels1 {{
   ipv4 {{ table tunnels; }};
 {routes}
@@ -209,10 +198,10 @@ protocol static static1 {{
 
 def _filters(cluster: CalicoCluster, node: CalicoNode, blocks: Iterable[IPv4Network]) -> str:
     pools = sorted(cluster.pools, key=lambda pool: (-pool.cidr.prefixlen, pool.cidr))
-    lines = [f"filter {_EXPORT} {{", "  # Own blocks go out whole, what lies in them does not."]
+    lines = [f"filter {_EXPORT} {{", "  # Export local blocks, but not their more specific routes."]
     for block in blocks:
         lines += [f"  if net = {block} then accept;", f"  if net ~ {block} then reject;"]
-    lines.append("  # Any pool, be it disabled, and any range of services that is advertised.")
+    lines.append("  # All pools, including disabled ones, and the advertised service CIDRs.")
     lines += [f"  if net ~ {pool.cidr} then {'reject' if pool.disable_bgp_export else 'accept'};" for pool in pools]
     lines += [f"  if net ~ {cidr} then accept;" for cidr in cluster.bgp.service_cidrs]
     lines += ["  reject;", "}", ""]
@@ -224,9 +213,8 @@ def _filters(cluster: CalicoCluster, node: CalicoNode, blocks: Iterable[IPv4Netw
     subnet = node.address.network
     lines += [f"filter {_IMPORT} {{"]
     lines += [line for pool in pools for line in _pool_encapsulation(pool, subnet)]
-    # What recursive resolution of an unencapsulated route comes to: the neighbour itself, or the subnet's router,
-    # which in a VPC has the first address. A route resolved to a tunnel is "onlink" until told otherwise, and would
-    # keep the tunnel's device.
+    # Resolve an unencapsulated route to the neighbor itself or to the subnet's router, which has the first address in a
+    # VPC. Clear "onlink" first, or a route that was resolved to a tunnel keeps the tunnel device.
     lines += ["  onlink = false;"]
     lines += [f"  if bgp_next_hop ~ {subnet} then gw = bgp_next_hop; else gw = {subnet[1]};", "  accept;", "}", ""]
     return "\n".join(lines)
@@ -279,8 +267,8 @@ def _bgp(cluster: CalicoCluster, node: CalicoNode, session: Session, timers: Tim
         "    igp table tunnels;",
     ]
     if session.as_number == _as_number(cluster, node):
-        # Calico has this on for every session. Between reflectors in a full mesh each would then pass on a route by
-        # every simple path of clusters: 2 for three clusters, 16 for five, 1,957 for eight, and that for each prefix.
+        # Calico enables ADD-PATH on every session. Fully meshed reflectors would then advertise each prefix once per
+        # loop-free AS path: 2 paths for three clusters, 16 for five, 1,957 for eight.
         lines.append("    add paths on;")
     if session.keep_next_hop:
         lines.append("    next hop keep;")

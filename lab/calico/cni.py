@@ -1,4 +1,4 @@
-"""Calico's CNI plugin: an address from the node's blocks, and a veth pair wired as Calico wires it."""
+"""Simulate Calico's CNI plugin: assign a pod IP from the node's IPAM blocks and create the veth pair."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ _GATEWAY = IPv4Address("169.254.1.1")
 _HOST_SIDE_MAC = "ee:ee:ee:ee:ee:ee"
 
 Admit = Callable[[KubeObject, IPv4Address], Awaitable[None]]
-"""Returns once a pod that is to have that address may be connected."""
+"""Waits until policy is programmed for a new pod with the given IP."""
 
 
 class CalicoPodNetwork:
-    """The pod network of one cluster; the kubelets call it.
+    """The CNI plugin of one cluster, called by its kubelets.
 
     Args:
-        nodes: each node's network namespace, by the node's name.
-        ipam: the cluster's addresses.
-        mtu: tells the MTU of a new pod.
-        admit: has policy in place for it.
-        fabric_ready: set once the nodes' namespaces are there.
+        nodes: network namespace by node name.
+        ipam: the cluster's IP allocator.
+        mtu: returns the MTU for a new pod.
+        admit: waits until a new pod's policy is programmed.
+        fabric_ready: set once the nodes' network namespaces exist.
     """
 
     def __init__(
@@ -43,20 +43,20 @@ class CalicoPodNetwork:
         self._fabric_ready = fabric_ready
 
     async def attach(self, pod: KubeObject, netns: str) -> IPv4Address:
-        """Connect the pod's namespace to the node and return the pod's address.
+        """Connect the pod's network namespace to its node and return the pod IP.
 
-        The annotation `cni.projectcalico.org/ipAddrs` (a JSON list of one address) is obeyed without question, unlike
-        in Calico: that is how a pod comes to have an address outside its pool, for tests that must find it.
+        Unlike Calico, this does not validate the annotation `cni.projectcalico.org/ipAddrs` (a JSON list of one IP), so
+        a fault can give a pod an IP outside its pool.
 
         Raises:
-            NoAddressError: no pool has an address left.
-            KernelError: the kernel refused a device, an address or a route.
+            NoAddressError: all pools are exhausted.
+            KernelError: a device, address or route could not be created.
         """
         await self._fabric_ready.wait()
         owner = _owner(pod)
-        asked_for = (pod["metadata"].get("annotations") or {}).get(ADDRESSES_ANNOTATION)
-        if asked_for:
-            address = IPv4Address(json.loads(asked_for)[0])
+        requested = (pod["metadata"].get("annotations") or {}).get(ADDRESSES_ANNOTATION)
+        if requested:
+            address = IPv4Address(json.loads(requested)[0])
             await self._ipam.assign_given(owner, address)
         else:
             address = await self._ipam.assign(owner)
@@ -65,7 +65,7 @@ class CalicoPodNetwork:
         return address
 
     async def detach(self, pod: KubeObject, netns: str) -> None:
-        """Remove the pod's device and give its address back."""
+        """Delete the pod's veth pair and release its IP."""
         owner = _owner(pod)
         await asyncio.to_thread(kernel.forget, "ip", self._nodes[owner.node], [f"link del {device_name(pod)}"])
         self._ipam.release(owner.handle)
@@ -78,17 +78,17 @@ def _owner(pod: KubeObject) -> Owner:
 
 
 def device_name(pod: KubeObject) -> str:
-    """The host's end of the pod's veth pair: "cali" and eleven digits made from namespace and name."""
+    """Return the host-side veth name: "cali" and 11 hex digits hashed from the pod's namespace and name."""
     meta = pod["metadata"]
     name = f"{meta['namespace']}.{meta['name']}"
     return f"cali{sha1(name.encode(), usedforsecurity=False).hexdigest()[:11]}"
 
 
 def wire(node_netns: str, pod_netns: str, device: str, address: IPv4Address, mtu: int) -> None:
-    """Make the veth pair: the pod has one address and one way out, a neighbour that the host answers for.
+    """Create the veth pair and the pod's default route, through a link-local gateway served by proxy ARP.
 
     Raises:
-        KernelError: the kernel refused a step.
+        KernelError: an `ip` command failed.
     """
     pair = f"link add {device} address {_HOST_SIDE_MAC} mtu {mtu} type veth peer name {POD_DEVICE}"
     kernel.ip(
@@ -101,7 +101,7 @@ def wire(node_netns: str, pod_netns: str, device: str, address: IPv4Address, mtu
     )
     with netns.inside(node_netns):
         Path(f"/proc/sys/net/ipv4/conf/{device}/proxy_arp").write_text("1")
-        # Else the kernel waits up to 0.8 s before it answers for the gateway.
+        # By default the kernel delays proxy ARP replies by up to 0.8 s.
         Path(f"/proc/sys/net/ipv4/neigh/{device}/proxy_delay").write_text("0")
     kernel.ip(
         pod_netns,

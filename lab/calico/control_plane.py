@@ -1,7 +1,6 @@
-"""Calico's control plane in a new cluster: the operator's objects, Typha and kube-controllers, and their rights.
+"""Build the manifests of Calico's control plane: Installation, Typha, kube-controllers and their RBAC.
 
-Names are those that the Tigera operator gives. What is not here does not run in the lab: the
-operator, kube-controllers' other controllers and the aggregated API server; there is no APIServer object either.
+Names follow the Tigera operator. The lab has no operator pod, aggregated API server or APIServer resource.
 """
 
 from __future__ import annotations
@@ -24,10 +23,10 @@ FELIX_HEALTH_PORT = 9099
 TYPHA_HEALTH_PORT = 9098
 LOOPBACK = "127.0.0.1"
 FELIX_READINESS = {"host": LOOPBACK, "path": "/readiness", "port": FELIX_HEALTH_PORT}
-"""Felix listens on the node's loopback alone. The agents answer for it, and for confd and BIRD."""
+"""Felix listens only on the node's loopback. The agents process serves this probe for Felix, confd and BIRD."""
 
 TYPHA_LOGS = "var/log/calico/typha"
-"""Below a node's host tree: a file for each Typha pod that has run there, which the pod's container prints."""
+"""Directory in a node's host tree with one log file per Typha pod, which that pod's container prints."""
 
 FEDERATION_NAMESPACE = "kube-system"
 FEDERATION_ACCOUNT = "tigera-federation-remote-cluster"
@@ -53,21 +52,21 @@ CONTROLLERS_RULES = (
     rule("discovery.k8s.io", ["endpointslices"], (*READ, "create", "update", "delete")),
     rule(_CALICO_GROUP, ["remoteclusterconfigurations"], READ),
 )
-"""What kube-controllers may do in the whole cluster: fill in the endpoints of federated services, above all."""
+"""Cluster-wide permissions of kube-controllers, mainly for writing the endpoints of federated services."""
 
 
 def remote_cluster_name(region: str) -> str:
-    """The name of a RemoteClusterConfiguration for that region's cluster."""
+    """Return the name of the RemoteClusterConfiguration for a region."""
     return f"calico-cluster-{region}"
 
 
 def remote_name(name: str) -> str:
-    """A RemoteClusterConfiguration as Typha's log calls it."""
+    """Format the name of a RemoteClusterConfiguration as Typha logs it."""
     return f"RemoteClusterConfiguration({name})"
 
 
 def service_accounts() -> tuple[tuple[str, str], ...]:
-    """Namespace and name of the accounts that the control plane uses, and of the one that other clusters do."""
+    """Return (namespace, name) of the control plane and federation ServiceAccounts."""
     return (
         (NAMESPACE, TYPHA),
         (NAMESPACE, KUBE_CONTROLLERS),
@@ -77,19 +76,19 @@ def service_accounts() -> tuple[tuple[str, str], ...]:
 
 
 def objects(region: LabRegion, version: str) -> list[KubeObject]:
-    """Rights and configuration in one cluster; `version` is Calico's, as image tags have it."""
+    """Return the RBAC objects and the Installation. `version` is Calico's image tag."""
     return [*_rights(), _installation(region, version)]
 
 
 def workloads(region: LabRegion, version: str) -> list[KubeObject]:
-    """What runs besides calico-node."""
+    """Return the Deployments of Typha and kube-controllers, with their pods."""
     return [*_typha(region, version), *_kube_controllers(region, version)]
 
 
 def _rights() -> list[KubeObject]:
-    """The federation account may read what another cluster's Typha follows, and nothing else."""
+    """Build the roles and bindings. The federation account may read only what a remote Typha watches."""
     typha, controllers = (NAMESPACE, TYPHA), (NAMESPACE, KUBE_CONTROLLERS)
-    followed = [
+    watched = [
         rule("", ["nodes", "pods", "namespaces", "serviceaccounts", "services", "endpoints"], READ),
         rule("discovery.k8s.io", ["endpointslices"], READ),
         rule("networking.k8s.io", ["networkpolicies"], READ),
@@ -101,17 +100,17 @@ def _rights() -> list[KubeObject]:
     ]
     secrets = [rule("", ["secrets"], READ)]
     return [
-        *granted(TYPHA, typha, followed),
+        *granted(TYPHA, typha, watched),
         *granted("remote-cluster-secret-access", typha, secrets, namespace=NAMESPACE),
         *granted(KUBE_CONTROLLERS, controllers, CONTROLLERS_RULES),
         *granted("remote-cluster-service-access", controllers, secrets, namespace=NAMESPACE),
         *granted("tigera-operator", (OPERATOR_NAMESPACE, "tigera-operator"), operator),
-        *granted(FEDERATION_ACCOUNT, (FEDERATION_NAMESPACE, FEDERATION_ACCOUNT), followed),
+        *granted(FEDERATION_ACCOUNT, (FEDERATION_NAMESPACE, FEDERATION_ACCOUNT), watched),
     ]
 
 
 def _installation(region: LabRegion, version: str) -> KubeObject:
-    """What a user asked the operator for: VXLAN where the published environment has IPIP, as everywhere in the lab."""
+    """Build the Installation, with VXLAN where the reference environment uses IPIP."""
     pool = {
         "name": "default-ipv4-ippool",
         "cidr": str(region.plan.pod_cidr),
@@ -134,12 +133,11 @@ def _installation(region: LabRegion, version: str) -> KubeObject:
 
 
 def _typha(region: LabRegion, version: str) -> list[KubeObject]:
-    """Typha, in the network of a node."""
-    own_name = {"name": "POD_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}
+    pod_name = {"name": "POD_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}
     container = {
         "name": TYPHA,
         "image": f"docker.io/calico/typha:{version}",
-        "env": [own_name],
+        "env": [pod_name],
         "readinessProbe": {"httpGet": {"path": "/readiness", "port": TYPHA_HEALTH_PORT}},
         "volumeMounts": [{"name": "logs", "mountPath": f"/{TYPHA_LOGS}"}],
     }
@@ -153,6 +151,6 @@ def _kube_controllers(region: LabRegion, version: str) -> list[KubeObject]:
 
 
 def _deployment(region: LabRegion, name: str, spec: dict[str, Any]) -> list[KubeObject]:
-    """One pod, on the last node: one that is no reflector, unless there is no other."""
+    """Build a single-replica Deployment on the last node, to avoid the route reflector where possible."""
     common = {"serviceAccountName": name, "terminationGracePeriodSeconds": 1, "tolerations": TOLERATE_ALL}
     return deployment(region, Workload(NAMESPACE, name, common | spec, {"k8s-app": name}), region.nodes[-1:])

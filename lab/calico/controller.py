@@ -1,7 +1,7 @@
-"""calico-node on every node of the lab: watches the objects, renders what follows from them, applies what changed.
+"""Simulate calico-node: watch Calico resources and reconcile BIRD and the kernel on every lab node.
 
-One loop looks at all clusters after every burst of events and computes each node's targets; one loop per node brings
-BIRD and the kernel there. Nothing is done on a timer except to try again what failed.
+One loop computes the desired state of all nodes after each burst of events, and one loop per node applies it. There is
+no periodic resync; only failures are retried.
 """
 
 from __future__ import annotations
@@ -49,18 +49,17 @@ from provision.lab_options import Timers
 log = logging.getLogger(__name__)
 
 SETTLE_S = 0.02
-"""How long a burst of events may go on before it is acted upon."""
 
 RETRY_FIRST_S = 0.1
 RETRY_MOST_S = 2.0
 BIRD_FOLDER = "var/run/calico"
 
-# What a node that is no longer part of its cluster should do: nothing.
+# Applied to a node that was removed from its cluster: no sessions and no routes.
 _NO_CLUSTER = CalicoCluster(bgp=BgpConfiguration(node_mesh=False))
 
 
 class ClusterWatch:
-    """One cluster's Calico objects, kept current."""
+    """Watch caches of one cluster's Calico resources."""
 
     def __init__(self, client: ApiClient) -> None:
         self.nodes = Reflector(client, NODES)
@@ -88,7 +87,7 @@ class ClusterWatch:
         )
 
     async def run(self, changed: asyncio.Event) -> None:
-        """Watch until cancelled; `changed` is set after every change that routing or filtering may follow from."""
+        """Watch until cancelled, and set `changed` on every change that can affect routing or filtering."""
         for reflector in self._rendered_from:
             reflector.add_handler(lambda _change: changed.set())
         async with asyncio.TaskGroup() as tasks:
@@ -98,11 +97,11 @@ class ClusterWatch:
             tasks.create_task(self._kube_controllers.run())
 
     async def synced(self) -> None:
-        """Wait for the first list of everything."""
+        """Wait for the initial list of every resource."""
         await synced(*self._rendered_from, self.blocks)
 
     def snapshot(self) -> CalicoCluster:
-        """The objects as they are now; what cannot be understood is logged and left out."""
+        """Parse the current resources. Invalid ones are logged and skipped."""
         bgp = self._bgp.get("default")
         return CalicoCluster(
             nodes=read_all(read_node, self.nodes, log.warning),
@@ -115,16 +114,16 @@ class ClusterWatch:
         )
 
     def pod_mtu(self) -> int:
-        """The MTU that a pod gets which is made now."""
+        """Return the MTU for a new pod."""
         return felix.tunnel_mtu(self._felix_configuration())
 
     def _felix_configuration(self) -> FelixConfiguration:
-        found = self._felix.get("default")
-        read = read_all(read_felix_configuration, [found] if found else [], log.warning)
-        return next(iter(read), FelixConfiguration())
+        obj = self._felix.get("default")
+        parsed = read_all(read_felix_configuration, [obj] if obj else [], log.warning)
+        return next(iter(parsed), FelixConfiguration())
 
     def _passwords(self) -> tuple[tuple[SecretKey, str], ...]:
-        """None where the kernel cannot sign: sessions without signatures are a better lab than no sessions."""
+        """Return the BGP passwords, or none if the kernel lacks TCP MD5, so that sessions still come up."""
         if not kernel_signs_segments():
             return ()
         return tuple(pair for pairs in read_all(read_passwords, self._secrets, log.warning) for pair in pairs)
@@ -132,14 +131,14 @@ class ClusterWatch:
 
 @dataclass(frozen=True)
 class _Target:
-    """What a node should run: the text of bird.cfg, and the state of its kernel."""
+    """A node's bird.cfg contents and kernel state."""
 
     bird: str
     dataplane: felix.DataplaneState
 
 
 class _NodeAgent:
-    """Brings one node to its target; a newer target replaces one that has not been reached."""
+    """Reconciles one node with its most recent desired state."""
 
     def __init__(self, node: LabNode) -> None:
         self.name = node.name
@@ -154,44 +153,43 @@ class _NodeAgent:
 
     @property
     def is_ready(self) -> bool:
-        """Whether kernel and BIRD have taken what the objects ask of the node."""
+        """Whether the kernel and BIRD have applied the desired state."""
         return self._target is not None and self._applied == self._target
 
-    def aim(self, target: _Target) -> None:
-        """Set what the node should be."""
-        if target != self._target:
-            if self._target is None or target.bird != self._target.bird:
-                self._write(target.bird)
-            self._target = target
+    def aim(self, desired: _Target) -> None:
+        if desired != self._target:
+            if self._target is None or desired.bird != self._target.bird:
+                self._write(desired.bird)
+            self._target = desired
             self._news.set()
 
     async def run(self, ready: asyncio.Event) -> None:
-        """Apply each new target once the node's namespace is there."""
+        """Apply each new desired state, once the node's network namespace exists."""
         await ready.wait()
         delay = RETRY_FIRST_S
         while True:
             await self._news.wait()
             self._news.clear()
-            target, applied = self._target, self._applied
-            if target is None:
+            desired, applied = self._target, self._applied
+            if desired is None:
                 continue
             try:
-                if applied is None or target.dataplane != applied.dataplane:
-                    await asyncio.to_thread(self._dataplane.apply, target.dataplane)
-                if applied is None or target.bird != applied.bird:
+                if applied is None or desired.dataplane != applied.dataplane:
+                    await asyncio.to_thread(self._dataplane.apply, desired.dataplane)
+                if applied is None or desired.bird != applied.bird:
                     await bird.reconfigure(self._folder / "bird.ctl")
             except (kernel.KernelError, bird.BirdError) as error:
-                # A BIRD that is not there is about to start, and may read the file before its last change.
+                # An unreachable BIRD is still starting. Retry, since it may have read an outdated file.
                 expected = isinstance(error, bird.BirdError) and not isinstance(error, bird.BirdRefusedError)
                 level = logging.DEBUG if expected else logging.WARNING
-                log.log(level, "%s: trying again in %.1f s: %s", self.name, delay, error)
+                log.log(level, "%s: retrying in %.1f s: %s", self.name, delay, error)
                 await self._news_or(delay)
                 delay = min(2 * delay, RETRY_MOST_S)
                 continue
-            self._applied, delay = target, RETRY_FIRST_S
+            self._applied, delay = desired, RETRY_FIRST_S
 
     async def serve_health(self, policy: PolicyEngine) -> None:
-        """Tell the kubelet of the node, on Felix' health port, how that and policy stand."""
+        """Serve Felix's readiness probe, which passes once routing and policy are applied."""
         await serve_health(
             self.netns, LOOPBACK, FELIX_HEALTH_PORT, is_ready=lambda: self.is_ready and policy.has_applied(self.name)
         )
@@ -204,21 +202,15 @@ class _NodeAgent:
             self._news.set()
 
     def _write(self, text: str) -> None:
-        """Replace bird.cfg, which holds passwords, in one step, so that a starting BIRD never reads half of it."""
+        """Replace bird.cfg, which contains passwords, atomically so that a starting BIRD never reads a partial file."""
         self._folder.mkdir(parents=True, exist_ok=True)
-        fresh = self._folder / "bird.cfg.new"
-        write_secret(fresh, text.encode())
-        fresh.rename(self._folder / "bird.cfg")
+        temporary = self._folder / "bird.cfg.new"
+        write_secret(temporary, text.encode())
+        temporary.rename(self._folder / "bird.cfg")
 
 
 class CalicoController:
-    """calico-node for all nodes of the lab.
-
-    Args:
-        topology: the lab.
-        watches: by region.
-        policy: by region; asked how far it is.
-    """
+    """Runs calico-node for all lab nodes. `watches` and `policy` are keyed by region."""
 
     def __init__(
         self, topology: LabTopology, watches: Mapping[str, ClusterWatch], policy: Mapping[str, PolicyEngine]
@@ -230,7 +222,7 @@ class CalicoController:
         self._changed = asyncio.Event()
 
     async def run(self, fabric_ready: asyncio.Event) -> None:
-        """Run until cancelled. The kernel is not touched before `fabric_ready`."""
+        """Run until cancelled. The kernel is not modified before `fabric_ready` is set."""
         async with asyncio.TaskGroup() as tasks:
             for watch in self._watches.values():
                 tasks.create_task(watch.run(self._changed))
@@ -245,14 +237,14 @@ class CalicoController:
         for watch in self._watches.values():
             await watch.synced()
         self._changed.set()
-        seen: dict[str, CalicoCluster] = {}
+        previous: dict[str, CalicoCluster] = {}
         while True:
             await self._changed.wait()
             await asyncio.sleep(SETTLE_S)
             self._changed.clear()
             clusters = {region: watch.snapshot() for region, watch in self._watches.items()}
-            if clusters != seen:
-                seen = clusters
+            if clusters != previous:
+                previous = clusters
                 self._aim(clusters)
 
     def _aim(self, clusters: Mapping[str, CalicoCluster]) -> None:

@@ -1,7 +1,4 @@
-"""What the clusters of a mesh are given to trust each other by: the BGP password, and federation's kubeconfigs.
-
-Made once for a lab, because every cluster's objects hold something of the others'.
-"""
+"""Generate the BGP password and the federation kubeconfigs that the clusters of a Calico lab share."""
 
 from __future__ import annotations
 
@@ -27,7 +24,7 @@ _PASSWORD_BYTES = 18
 
 @dataclass(frozen=True)
 class FederationAccess:
-    """How other clusters reach a cluster: URL of its API server, PEM text of its authority, the account's token."""
+    """A cluster's API server URL, CA certificate (PEM) and federation ServiceAccount token."""
 
     server: str
     ca: str
@@ -36,14 +33,14 @@ class FederationAccess:
 
 @dataclass(frozen=True)
 class MeshCredentials:
-    """The secrets of a mesh: what signs its BGP sessions, and the access to every cluster, by region."""
+    """The BGP password, and the API credentials of each cluster by region."""
 
     clusters: Mapping[str, FederationAccess]
     bgp_password: str = field(default_factory=lambda: secrets.token_urlsafe(_PASSWORD_BYTES), repr=False)
 
     @classmethod
     def of(cls, topology: LabTopology, pki: Mapping[str, ClusterPki]) -> MeshCredentials:
-        """Those of a new lab, whose API servers are reached at their control plane nodes."""
+        """Generate credentials that reach each API server at its control plane node."""
         return cls(
             {
                 region.name: FederationAccess(
@@ -57,13 +54,13 @@ class MeshCredentials:
 
 
 def create(_folder: Path, topology: LabTopology, pki: Mapping[str, ClusterPki]) -> dict[str, list[KubeObject]]:
-    """Draw them anew; the objects that they come to, by region. See `lab.cluster.profiles.MeshCredentials`."""
-    drawn, federated = MeshCredentials.of(topology, pki), topology.policy_peers is PolicyPeers.FEDERATION
-    return {region.name: objects(region.name, drawn, federated=federated) for region in topology.regions}
+    """Generate the credentials and return their Kubernetes objects by region (see `lab.cluster.profiles`)."""
+    credentials, federated = MeshCredentials.of(topology, pki), topology.policy_peers is PolicyPeers.FEDERATION
+    return {region.name: objects(region.name, credentials, federated=federated) for region in topology.regions}
 
 
 def objects(region: str, credentials: MeshCredentials, *, federated: bool = True) -> list[KubeObject]:
-    """What the region's cluster holds of them: its own account's token, the password, and one kubeconfig per remote."""
+    """Return a cluster's BGP password and token Secrets, and the Secret and configuration for each remote cluster."""
     remotes = {name: access for name, access in credentials.clusters.items() if federated and name != region}
     return [
         _secret(BGP_SECRET_NAMESPACE, BGP_SECRET, {BGP_PASSWORD_KEY: credentials.bgp_password}),
@@ -73,9 +70,9 @@ def objects(region: str, credentials: MeshCredentials, *, federated: bool = True
     ]
 
 
-def _account_token(own: FederationAccess) -> KubeObject:
-    """By hand, as has to be done from Kubernetes 1.24 on."""
-    data = {"ca.crt": own.ca, "namespace": FEDERATION_NAMESPACE, "token": own.token}
+def _account_token(access: FederationAccess) -> KubeObject:
+    """Build the ServiceAccount token Secret, which Kubernetes 1.24 and later does not create automatically."""
+    data = {"ca.crt": access.ca, "namespace": FEDERATION_NAMESPACE, "token": access.token}
     secret = _secret(FEDERATION_NAMESPACE, FEDERATION_ACCOUNT, data, kind="kubernetes.io/service-account-token")
     secret["metadata"]["annotations"] = {"kubernetes.io/service-account.name": FEDERATION_ACCOUNT}
     return secret
@@ -91,13 +88,13 @@ def _access_secret_name(region: str) -> str:
 
 
 def _kubeconfig(access: FederationAccess) -> str:
-    authority = b64encode(access.ca.encode()).decode()
+    ca_data = b64encode(access.ca.encode()).decode()
     return json.dumps(
         {
             "apiVersion": "v1",
             "kind": "Config",
             "clusters": [
-                {"name": "remote", "cluster": {"server": access.server, "certificate-authority-data": authority}}
+                {"name": "remote", "cluster": {"server": access.server, "certificate-authority-data": ca_data}}
             ],
             "users": [{"name": FEDERATION_ACCOUNT, "user": {"token": access.token}}],
             "contexts": [{"name": "remote", "context": {"cluster": "remote", "user": FEDERATION_ACCOUNT}}],

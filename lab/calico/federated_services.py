@@ -1,12 +1,11 @@
-"""The federated services of one cluster, whose endpoints Calico Enterprise's kube-controllers write.
+"""Simulate Calico Enterprise's federated services controller, which merges Service endpoints across clusters.
 
-Such a Service has no selector. An annotation chooses services by their labels, those of its namespace in all clusters,
-and their endpoints become its own as far as the ports have the same names and protocols.
+A federated Service has no pod selector. An annotation selects backing Services by label, in the same namespace of every
+cluster, and their endpoints are copied for the ports that match by name and protocol.
 
-It works while a pod of kube-controllers runs, and reads the other clusters from the node of that pod, with the
-kubeconfigs that Typha uses. When a connection is lost, what was last read through it stays. Two things differ from the
-product: it writes EndpointSlices, where that writes Endpoints for Kubernetes to copy, and it reads the other clusters
-only while there is such a Service.
+The controller is active while a kube-controllers pod is ready. It connects from that pod's node with Typha's
+kubeconfigs, and keeps its cache when a connection is lost. Unlike the product, it writes EndpointSlices instead of
+Endpoints, and watches remote clusters only while a federated Service exists.
 """
 
 from __future__ import annotations
@@ -35,23 +34,23 @@ SETTLE_S = 0.02
 RETRY_S = 1.0
 
 _Way: TypeAlias = tuple[RemoteAccess, str]
-"""How another cluster is reached, and the network namespace that it is reached from."""
+"""A remote cluster's credentials, and the network namespace to connect from."""
 
 
 @dataclass(frozen=True)
 class Backing:
-    """The services of a cluster and their endpoints, kept current."""
+    """Watch caches of a cluster's Services and EndpointSlices."""
 
     services: Reflector
     slices: Reflector
 
     @classmethod
     def of(cls, client: ApiClient, changed: asyncio.Event) -> Backing:
-        """Those that the client sees; `changed` is set whenever they are."""
-        found = cls(Reflector(client, SERVICES), Reflector(client, ENDPOINT_SLICES))
-        for reflector in (found.services, found.slices):
+        """Create the caches, which set `changed` on every event."""
+        watch = cls(Reflector(client, SERVICES), Reflector(client, ENDPOINT_SLICES))
+        for reflector in (watch.services, watch.slices):
             reflector.add_handler(lambda _change: changed.set())
-        return found
+        return watch
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -61,17 +60,12 @@ class Backing:
 
     @property
     def is_read(self) -> bool:
-        """Everything has been read once."""
+        """Whether both initial lists are complete."""
         return self.services.synced.is_set() and self.slices.synced.is_set()
 
 
 class FederatedServices:
-    """Those of one cluster.
-
-    Args:
-        client: talks to the cluster, as kube-controllers.
-        nodes: the nodes of the cluster.
-    """
+    """The federated services controller of one cluster. `client` authenticates as kube-controllers."""
 
     def __init__(self, client: ApiClient, nodes: Iterable[LabNode]) -> None:
         self._client = client
@@ -84,7 +78,7 @@ class FederatedServices:
         self._followed: dict[str, tuple[_Way, Backing, asyncio.Task[None]]] = {}
 
     async def run(self) -> None:
-        """Run until cancelled. The nodes' networks must be there."""
+        """Run until cancelled. The nodes' network namespaces must exist."""
         reflectors = (self._pods, self._remotes, self._secrets)
         for reflector in reflectors:
             reflector.add_handler(lambda _change: self._changed.set())
@@ -102,60 +96,59 @@ class FederatedServices:
                     await self._write()
                 await self._changed.wait()
 
-    def _follow(self, network: str, tasks: asyncio.TaskGroup) -> None:
-        """Read the clusters that are configured now, and no others; none at all while nothing is federated."""
-        wanted: dict[str, _Way] = {}
+    def _follow(self, netns: str, tasks: asyncio.TaskGroup) -> None:
+        """Watch exactly the configured remote clusters, or none while no Service is federated."""
+        desired: dict[str, _Way] = {}
         for remote in self._remotes if any(map(_is_federated, self._own.services)) else ():
             try:
-                wanted[remote["metadata"]["name"]] = read_access(remote, self._secrets), network
+                desired[remote["metadata"]["name"]] = read_access(remote, self._secrets), netns
             except UnusableError as error:
                 log.debug("%s", error)
-        for name, (way, _, task) in tuple(self._followed.items()):
-            if wanted.get(name) != way:
+        for name, (connection, _, task) in tuple(self._followed.items()):
+            if desired.get(name) != connection:
                 task.cancel()
                 del self._followed[name]
-        for name in wanted.keys() - self._followed.keys():
-            access, _ = way = wanted[name]
-            client = ApiClient(access.server, ca=access.ca, token=access.token, name=KUBE_CONTROLLERS, netns=network)
-            backing = Backing.of(client, self._changed)
-            self._followed[name] = way, backing, tasks.create_task(_run(client, backing))
+        for name in desired.keys() - self._followed.keys():
+            access, _ = connection = desired[name]
+            client = ApiClient(access.server, ca=access.ca, token=access.token, name=KUBE_CONTROLLERS, netns=netns)
+            watch = Backing.of(client, self._changed)
+            self._followed[name] = connection, watch, tasks.create_task(_run(client, watch))
 
     async def _write(self) -> None:
-        """Bring the endpoints of all federated services in line with what is known."""
-        clusters = {"local": self._own} | {name: backing for name, (_, backing, _) in self._followed.items()}
-        wanted = {
-            (each["metadata"]["namespace"], each["metadata"]["name"]): each
+        clusters = {"local": self._own} | {name: watch for name, (_, watch, _) in self._followed.items()}
+        desired = {
+            (obj["metadata"]["namespace"], obj["metadata"]["name"]): obj
             for service in filter(_is_federated, self._own.services)
-            for cluster, backing in clusters.items()
-            for each in federated_slices(service, cluster, backing.services, backing.slices)
+            for cluster, watch in clusters.items()
+            for obj in federated_slices(service, cluster, watch.services, watch.slices)
         }
-        unread = tuple(f".{name}." for name, backing in clusters.items() if not backing.is_read)
-        there = {
-            (each["metadata"]["namespace"], each["metadata"]["name"]): each
-            for each in self._own.slices
-            if (each["metadata"].get("labels") or {}).get(MANAGER_LABEL) == MANAGER
+        unsynced = tuple(f".{name}." for name, watch in clusters.items() if not watch.is_read)
+        existing = {
+            (obj["metadata"]["namespace"], obj["metadata"]["name"]): obj
+            for obj in self._own.slices
+            if (obj["metadata"].get("labels") or {}).get(MANAGER_LABEL) == MANAGER
         }
-        for key in there.keys() - wanted.keys():
-            if not any(cluster in key[1] for cluster in unread):
+        for key in existing.keys() - desired.keys():
+            if not any(cluster in key[1] for cluster in unsynced):
                 await self._order(self._client.delete(ENDPOINT_SLICES, key[1], key[0]))
-        for key, each in wanted.items():
-            if key not in there:
-                await self._order(self._client.create(ENDPOINT_SLICES, each))
-            elif any(there[key].get(field) != each[field] for field in ("endpoints", "ports")):
-                await self._order(self._client.replace(ENDPOINT_SLICES, each))
+        for key, obj in desired.items():
+            if key not in existing:
+                await self._order(self._client.create(ENDPOINT_SLICES, obj))
+            elif any(existing[key].get(field) != obj[field] for field in ("endpoints", "ports")):
+                await self._order(self._client.replace(ENDPOINT_SLICES, obj))
 
-    async def _order(self, order: Awaitable[object]) -> None:
-        """Have the API do something; if it does not, there is another look soon, which finds what is left to do."""
+    async def _order(self, request: Awaitable[object]) -> None:
+        """Await an API request, and schedule another reconciliation if it fails."""
         try:
-            await order
+            await request
         except ApiError as error:
             log.debug("federated services: %s", error)
             asyncio.get_running_loop().call_later(RETRY_S, self._changed.set)
 
 
-async def _run(client: ApiClient, backing: Backing) -> None:
+async def _run(client: ApiClient, watch: Backing) -> None:
     async with client:
-        await backing.run()
+        await watch.run()
 
 
 def _is_federated(service: KubeObject) -> bool:
@@ -165,47 +158,47 @@ def _is_federated(service: KubeObject) -> bool:
 def federated_slices(
     service: KubeObject, cluster: str, services: Iterable[KubeObject], slices: Iterable[KubeObject]
 ) -> Iterator[KubeObject]:
-    """What a federated service has of a cluster: an EndpointSlice for each of those of the services that it chooses.
-
-    One whose selector cannot be read has nothing.
+    """Yield a copy of each EndpointSlice that backs a federated Service in one cluster; none for an invalid selector.
 
     Args:
-        service: the federated one.
-        cluster: a name for the other, by which the names of the slices are told apart.
-        services: those of that cluster. Federated ones are never chosen.
-        slices: their EndpointSlices.
+        service: the federated Service.
+        cluster: the name of the backing cluster, which makes slice names unique.
+        services: that cluster's Services. Federated ones are never selected.
+        slices: that cluster's EndpointSlices.
     """
     meta = service["metadata"]
     try:
-        chooses = parse_selector(meta["annotations"][SELECTOR])
+        selector = parse_selector(meta["annotations"][SELECTOR])
     except SelectorError as error:
         log.warning("service %s/%s: %s", meta["namespace"], meta["name"], error)
         return
-    chosen = {
-        each["metadata"]["name"]
-        for each in services
-        if each["metadata"]["namespace"] == meta["namespace"]
-        and not _is_federated(each)
-        and chooses(each["metadata"].get("labels") or {})
+    selected = {
+        obj["metadata"]["name"]
+        for obj in services
+        if obj["metadata"]["namespace"] == meta["namespace"]
+        and not _is_federated(obj)
+        and selector(obj["metadata"].get("labels") or {})
     }
-    served = {_port_key(port) for port in service["spec"].get("ports") or ()}
-    for each in slices:
-        behind = each["metadata"]
-        ports = [port for port in each.get("ports") or () if _port_key(port) in served]
-        backs = (behind.get("labels") or {}).get(SERVICE_LABEL) in chosen and behind["namespace"] == meta["namespace"]
-        if backs and ports and each.get("endpoints"):
+    service_ports = {_port_key(port) for port in service["spec"].get("ports") or ()}
+    for obj in slices:
+        source = obj["metadata"]
+        ports = [port for port in obj.get("ports") or () if _port_key(port) in service_ports]
+        matches = (source.get("labels") or {}).get(SERVICE_LABEL) in selected and source["namespace"] == meta[
+            "namespace"
+        ]
+        if matches and ports and obj.get("endpoints"):
             yield {
                 "metadata": {
-                    "name": f"{meta['name']}.{cluster}.{short_hash(behind['name'])}",
+                    "name": f"{meta['name']}.{cluster}.{short_hash(source['name'])}",
                     "namespace": meta["namespace"],
                     "labels": {SERVICE_LABEL: meta["name"], MANAGER_LABEL: MANAGER},
                     "ownerReferences": [owner_reference(SERVICES, service)],
                 },
-                "addressType": each["addressType"],
-                # Nodes and pods of other clusters mean nothing here.
+                "addressType": obj["addressType"],
+                # Drop node and pod references, which are valid only in the backing cluster.
                 "endpoints": [
                     {key: endpoint[key] for key in ("addresses", "conditions") if key in endpoint}
-                    for endpoint in each["endpoints"]
+                    for endpoint in obj["endpoints"]
                 ],
                 "ports": ports,
             }

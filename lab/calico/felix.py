@@ -1,7 +1,6 @@
-"""Felix: a node's tunnel device, its tunnel endpoints, and its packet filter table.
+"""Simulate Felix's dataplane: a node's VXLAN device, remote tunnel endpoints (VTEPs) and nftables table.
 
-What should be there is computed by pure functions from the objects; `Dataplane` brings one node's kernel to it, by
-differences for the endpoints and in one transaction for the table, and leaves alone what did not change.
+Pure functions compute the desired state. `Dataplane` applies it, incrementally for VTEPs and atomically for the table.
 """
 
 from __future__ import annotations
@@ -19,12 +18,12 @@ TUNNEL_MTU = UNDERLAY_MTU - 50
 TABLE = "ip calico"
 RAW_CHAIN = "raw-PREROUTING"
 OWN_ADDRESS_ONLY = 'iifname "cali*" fib saddr . iif oif 0 counter drop comment "Drop spoofed packets from workloads"'
-"""The rule of that chain that keeps pods from posing as others."""
+"""The reverse-path filter rule of that chain, which drops pod packets with a spoofed source."""
 
 
 @dataclass(frozen=True)
 class TunnelDevice:
-    """The node's own end: the device's address and MAC, the node's address that tunnels start from, VNI and MTU."""
+    """The local VTEP. `address` is the device's IP and `local` the node IP, the outer source address."""
 
     address: IPv4Address
     mac: str
@@ -35,7 +34,7 @@ class TunnelDevice:
 
 @dataclass(frozen=True, order=True)
 class TunnelEndpoint:
-    """Another node's end: its tunnel address and MAC, and the node's address that tunnels to it go to."""
+    """A remote VTEP. `address` is its device's IP and `remote` its node IP, the outer destination address."""
 
     address: IPv4Address
     mac: str
@@ -44,7 +43,7 @@ class TunnelEndpoint:
 
 @dataclass(frozen=True)
 class DataplaneState:
-    """What a node's kernel should hold. `device` is None until the node has a tunnel address."""
+    """The state of a node's kernel. `device` is None until the node has a tunnel address."""
 
     device: TunnelDevice | None
     endpoints: frozenset[TunnelEndpoint]
@@ -52,11 +51,11 @@ class DataplaneState:
 
 
 def desired_state(cluster: CalicoCluster, node: CalicoNode, tunnel_nodes: Iterable[CalicoNode]) -> DataplaneState:
-    """What the objects ask of the node's kernel.
+    """Compute a node's kernel state from the Calico resources.
 
-    The endpoints are those of every cluster's nodes. Real Calico knows no tunnel endpoint of another cluster's nodes
-    unless clusters are federated, and with IPIP it needs none: the next hop of a route is the endpoint. VXLAN stands in
-    for IPIP here, so the lab fills the map that IPIP does without from the other clusters' Node objects.
+    VTEPs include the nodes of all clusters. Real Calico learns remote VTEPs only through federation, and needs none
+    with IPIP, where a route's next hop is the tunnel endpoint. The lab substitutes VXLAN for IPIP, so it reads them
+    from the other clusters' Node objects.
     """
     endpoints = frozenset(
         TunnelEndpoint(other.tunnel_address, other.tunnel_mac, other.address.ip)
@@ -71,14 +70,14 @@ def desired_state(cluster: CalicoCluster, node: CalicoNode, tunnel_nodes: Iterab
 
 
 def tunnel_mtu(felix: FelixConfiguration) -> int:
-    """The MTU of the tunnel device; Calico gives new pods the same."""
+    """Return the MTU of the tunnel device, which Calico also gives to new pods."""
     return felix.vxlan_mtu or TUNNEL_MTU
 
 
 def filter_table(cluster: CalicoCluster) -> str:
-    """The nftables table of every node of the cluster, sets and chains named as Felix names them."""
-    own_nodes = [IPv4Network(node.address.ip) for node in cluster.nodes]
-    hosts = [*own_nodes, *cluster.felix.external_nodes]
+    """Render the nftables table for the cluster's nodes, with Felix's set and chain names."""
+    local_nodes = [IPv4Network(node.address.ip) for node in cluster.nodes]
+    hosts = [*local_nodes, *cluster.felix.external_nodes]
     pools = [pool.cidr for pool in cluster.pools]
     masquerading = [pool.cidr for pool in cluster.pools if pool.nat_outgoing]
     return f"""\
@@ -111,11 +110,11 @@ table {TABLE} {{
 
 
 def _address_set(name: str, members: Iterable[IPv4Network]) -> str:
-    # An interval set takes no range twice, and one that lies in another adds nothing.
+    # nftables rejects overlapping elements in an interval set.
     networks = sorted(set(members), key=lambda network: network.prefixlen)
     outermost: list[IPv4Network] = []
     for network in networks:
-        if not any(network.subnet_of(known) for known in outermost):
+        if not any(network.subnet_of(outer) for outer in outermost):
             outermost.append(network)
     elements = f"\n        elements = {{ {', '.join(map(str, sorted(outermost)))} }}" if outermost else ""
     return f"""\
@@ -126,17 +125,17 @@ def _address_set(name: str, members: Iterable[IPv4Network]) -> str:
 
 
 class Dataplane:
-    """One node's kernel, and what was last put into it. `apply` blocks: call it in a thread, one call at a time."""
+    """Programs one node's kernel. `apply` blocks: call it in a thread, and never concurrently."""
 
     def __init__(self, netns: str) -> None:
         self._netns = netns
         self._applied = DataplaneState(None, frozenset(), "")
 
     def apply(self, state: DataplaneState) -> None:
-        """Bring the kernel to that state.
+        """Apply the difference between `state` and the last applied state.
 
         Raises:
-            KernelError: the kernel refused; the next call tries again what is missing.
+            KernelError: a command failed; the next call retries the remaining changes.
         """
         if state.device != self._applied.device:
             if not self._resized(state.device):
@@ -151,9 +150,9 @@ class Dataplane:
             self._applied = state
 
     def _resized(self, device: TunnelDevice | None) -> bool:
-        """Whether only the MTU was another, and is changed now: the device stays, and with it all that uses it."""
-        before = self._applied.device
-        if before is None or device is None or replace(before, mtu=device.mtu) != device:
+        """If only the MTU differs, set it in place and return True. Recreating the device would drop its routes."""
+        previous = self._applied.device
+        if previous is None or device is None or replace(previous, mtu=device.mtu) != device:
             return False
         kernel.ip(self._netns, [f"link set {TUNNEL_DEVICE} mtu {device.mtu}"])
         return True
@@ -162,8 +161,8 @@ class Dataplane:
         if self._applied.device is not None:
             kernel.forget("ip", self._netns, [f"link del {TUNNEL_DEVICE}"])
         if device is not None:
-            # One source port for all flows, where Calico lets the kernel spread them: a lab has no parallel links to
-            # spread over, and every connection would cost each node two more entries in its connection tracker.
+            # Unlike Calico, use one source port for all flows. The lab has no ECMP paths, and per-flow ports would add
+            # two conntrack entries per connection on each node.
             add = (
                 f"link add {TUNNEL_DEVICE} address {device.mac} mtu {device.mtu} type vxlan "
                 f"id {device.vni} dstport {VXLAN_PORT} local {device.local} "
@@ -172,13 +171,13 @@ class Dataplane:
             up = f"link set {TUNNEL_DEVICE} up"
             kernel.ip(self._netns, [add, f"address add {device.address}/32 dev {TUNNEL_DEVICE}", up])
 
-    def _set_endpoints(self, wanted: frozenset[TunnelEndpoint]) -> None:
-        gone = sorted(self._applied.endpoints - wanted)
-        if gone:
-            neighbours = [f"neigh del {old.address} dev {TUNNEL_DEVICE}" for old in gone]
+    def _set_endpoints(self, desired: frozenset[TunnelEndpoint]) -> None:
+        removed = sorted(self._applied.endpoints - desired)
+        if removed:
+            neighbours = [f"neigh del {old.address} dev {TUNNEL_DEVICE}" for old in removed]
             kernel.forget("ip", self._netns, neighbours)
-            kernel.forget("bridge", self._netns, [f"fdb del {old.mac} dev {TUNNEL_DEVICE}" for old in gone])
-        new = sorted(wanted - self._applied.endpoints)
-        neighbours = [f"neigh replace {e.address} lladdr {e.mac} dev {TUNNEL_DEVICE} nud permanent" for e in new]
+            kernel.forget("bridge", self._netns, [f"fdb del {old.mac} dev {TUNNEL_DEVICE}" for old in removed])
+        added = sorted(desired - self._applied.endpoints)
+        neighbours = [f"neigh replace {e.address} lladdr {e.mac} dev {TUNNEL_DEVICE} nud permanent" for e in added]
         kernel.ip(self._netns, neighbours)
-        kernel.bridge(self._netns, [f"fdb replace {e.mac} dev {TUNNEL_DEVICE} dst {e.remote}" for e in new])
+        kernel.bridge(self._netns, [f"fdb replace {e.mac} dev {TUNNEL_DEVICE} dst {e.remote}" for e in added])

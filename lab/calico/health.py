@@ -1,4 +1,4 @@
-"""The health ports of Calico's daemons: an HTTP server in a node's network that says whether the daemon is ready."""
+"""Serve the HTTP readiness probes of Felix and Typha in a node's network namespace."""
 
 from __future__ import annotations
 
@@ -15,16 +15,12 @@ BIND_RETRY_S = 0.1
 
 
 async def serve_health(namespace: str, address: str, port: int, is_ready: Callable[[], bool]) -> None:
-    """Serve until cancelled; a port that is taken, by a daemon that is about to end, is waited for.
+    """Respond with 200 or 503, according to `is_ready`, until cancelled.
 
-    Args:
-        namespace: the node's network namespace.
-        address: where to listen in it.
-        port: likewise.
-        is_ready: asked for every answer: 200 when it is, 503 when it is not.
+    Binding in the network namespace `namespace` is retried, because a terminating daemon may still hold the port.
     """
 
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
             await reader.readuntil(b"\r\n\r\n")
             status = "200 OK" if is_ready() else "503 Service Unavailable"
@@ -35,8 +31,8 @@ async def serve_health(namespace: str, address: str, port: int, is_ready: Callab
         try:
             listener = netns.listening_socket(namespace, address, port)
         except OSError as error:
-            log.debug("%s: %s:%d is not free: %s", namespace, address, port, error)
+            log.debug("%s: cannot bind %s:%d: %s", namespace, address, port, error)
             await asyncio.sleep(BIND_RETRY_S)
             continue
-        async with await asyncio.start_server(answer, sock=listener) as server:
+        async with await asyncio.start_server(respond, sock=listener) as server:
             await server.serve_forever()

@@ -1,7 +1,6 @@
-"""Address management: which pod has which address of which block, kept in the IPAMBlock objects.
+"""Simulate Calico IPAM: allocate pod IPs from per-node blocks and record them in IPAMBlock objects.
 
-Addresses are given from memory at once; the objects follow in batches, one write per block for all pods that came or
-went meanwhile. A write that meets somebody else's change is repeated on top of it.
+IPs are allocated from memory. Changes are written in batches, one update per block, and reapplied after a conflict.
 """
 
 from __future__ import annotations
@@ -51,12 +50,12 @@ Edit: TypeAlias = Callable[[BlockSpec], None]
 
 
 class NoAddressError(Exception):
-    """There is no address for a pod; the text says why."""
+    """No pool has a free IP for the pod."""
 
 
 @dataclass(frozen=True)
 class Owner:
-    """Whom an address is given to. `handle` identifies it; the rest is noted beside it."""
+    """The pod that holds an allocation, identified by its IPAM `handle`."""
 
     handle: str
     namespace: str
@@ -64,7 +63,7 @@ class Owner:
     node: str
 
     def attributes(self) -> dict[str, Any]:
-        """The entry of an IPAMBlock's `attributes`."""
+        """Return the entry for an IPAMBlock's `attributes` list."""
         return {
             "handle_id": self.handle,
             "secondary": {"namespace": self.namespace, "node": self.node, "pod": self.pod},
@@ -72,7 +71,7 @@ class Owner:
 
 
 def allocate(spec: BlockSpec, ordinal: int, owner: Owner) -> None:
-    """Note in a block's spec that its address number `ordinal` is `owner`'s."""
+    """Allocate the IP at offset `ordinal` of a block to `owner`, modifying `spec` in place."""
     attributes = spec["attributes"] = list(spec.get("attributes") or ())
     entry = owner.attributes()
     if entry not in attributes:
@@ -82,7 +81,7 @@ def allocate(spec: BlockSpec, ordinal: int, owner: Owner) -> None:
 
 
 def release(spec: BlockSpec, handle: str) -> None:
-    """Give back every address of that handle. They are used again last, as in Calico."""
+    """Release all IPs of a handle. As in Calico, they go to the end of the free list."""
     attributes = list(spec.get("attributes") or ())
     freed = [
         n for n, index in enumerate(spec["allocations"]) if index is not None and _handle(attributes, index) == handle
@@ -90,13 +89,13 @@ def release(spec: BlockSpec, handle: str) -> None:
     for ordinal in freed:
         spec["allocations"][ordinal] = None
     spec["unallocated"] = [*spec["unallocated"], *freed]
-    kept = sorted({index for index in spec["allocations"] if index is not None})
-    spec["attributes"] = [attributes[index] for index in kept]
-    spec["allocations"] = [None if index is None else kept.index(index) for index in spec["allocations"]]
+    in_use = sorted({index for index in spec["allocations"] if index is not None})
+    spec["attributes"] = [attributes[index] for index in in_use]
+    spec["allocations"] = [None if index is None else in_use.index(index) for index in spec["allocations"]]
 
 
 def ordinals(spec: BlockSpec, handle: str) -> Iterator[int]:
-    """The addresses of that handle, counted from the block's first."""
+    """Yield the offsets within the block of a handle's IPs."""
     attributes = spec.get("attributes") or ()
     for ordinal, index in enumerate(spec["allocations"]):
         if index is not None and _handle(attributes, index) == handle:
@@ -110,7 +109,7 @@ def _handle(attributes: Any, index: int) -> str | None:
 
 @dataclass
 class _Block:
-    """A block as the server has it, and as it will be once the waiting edits are written."""
+    """An IPAMBlock as stored by the API server, and its spec with the pending edits applied."""
 
     stored: KubeObject
     edits: list[Edit] = field(default_factory=list)
@@ -120,7 +119,7 @@ class _Block:
         self.rebase(self.stored)
 
     def rebase(self, stored: KubeObject) -> None:
-        """Take what the server has now, and put the waiting edits on top. Edits may be applied twice without harm."""
+        """Reapply the pending edits, which are idempotent, to a newer version of the object."""
         self.stored = stored
         self.spec = deepcopy(stored["spec"])
         for edit in self.edits:
@@ -136,14 +135,9 @@ class _Block:
 
 
 class Ipam:
-    """One cluster's addresses, for all nodes that this process runs.
+    """The IP allocator for all nodes of one cluster.
 
-    Args:
-        client: as calico-node.
-        nodes: reflector of the cluster's Nodes, for pools that are meant for some of them.
-        pools: reflector of IPPools.
-        affinities: reflector of BlockAffinities.
-        blocks: reflector of IPAMBlocks.
+    `client` authenticates as calico-node. The caller runs the Node, IPPool, BlockAffinity and IPAMBlock reflectors.
     """
 
     def __init__(
@@ -171,16 +165,16 @@ class Ipam:
             try:
                 await asyncio.gather(*(self._write(name) for name, block in self._blocks.items() if block.edits))
             except ApiError as error:
-                log.warning("address blocks are not written: %s", error)
+                log.warning("cannot update IPAMBlocks: %s", error)
                 self._to_write.set()
                 await asyncio.sleep(RETRY_DELAY_S)
 
     async def assign(self, owner: Owner) -> IPv4Address:
-        """An address for `owner`: the one it has, else the next of the node's blocks, else the first of a new block.
+        """Return the owner's existing IP, or allocate one from the node's blocks, claiming a new block if needed.
 
         Raises:
-            NoAddressError: no pool has anything left for this node.
-            ApiError: a new block was needed and could not be written.
+            NoAddressError: all pools that select the node are exhausted.
+            ApiError: a new block could not be created.
         """
         await synced(*self._reflectors)
         address = self._address_of(owner.handle) or self._next(owner)
@@ -197,12 +191,10 @@ class Ipam:
         return address
 
     async def assign_given(self, owner: Owner, address: IPv4Address) -> None:
-        """Note an address that somebody else has chosen. In a pool, the node claims its block when nobody has it.
-
-        An address outside every pool is nobody's business: there is nothing to note.
+        """Record a requested IP, and claim its block if that is unclaimed. An IP outside every pool is ignored.
 
         Raises:
-            ApiError: a new block was needed and could not be written.
+            ApiError: a new block could not be created.
         """
         await synced(*self._reflectors)
         async with self._claiming:
@@ -215,7 +207,7 @@ class Ipam:
                 self._edit(block, partial(allocate, ordinal=int(address) - int(block.cidr[0]), owner=owner))
 
     def release(self, handle: str) -> None:
-        """Give back all addresses of that handle."""
+        """Release all IPs of a handle."""
         for block in self._blocks.values():
             if next(ordinals(block.spec, handle), None) is not None:
                 self._edit(block, partial(release, handle=handle))
@@ -252,14 +244,13 @@ class Ipam:
         ]
 
     async def _claim_any(self, node: str) -> None:
-        """Take the first block that nobody has for the node."""
         for pool in self._usable_pools(node):
             for cidr in pool.cidr.subnets(new_prefix=pool.block_size):
                 if block_name(cidr) not in self._blocks and await self._claim(node, cidr):
                     return
 
     async def _claim(self, node: str, cidr: IPv4Network) -> bool:
-        """Take a block for the node and wait until the watches have brought the claim back; False: it was taken."""
+        """Claim a block and wait until its affinity is in the cache. Return False if the block already exists."""
         name = block_name(cidr)
         try:
             stored = await self._client.create(IPAM_BLOCKS, empty_block(node, cidr))
@@ -273,32 +264,32 @@ class Ipam:
         return True
 
     async def _give_up_if_spare(self, name: str) -> None:
-        """Release a block without addresses when its node has another one, as calico-kube-controllers does."""
+        """Release an empty block unless it is the node's last, as calico-kube-controllers does."""
         block = self._blocks[name]
         claims = read_all(read_block_affinity, self._affinities, log.warning)
-        held = [claim for claim in claims if claim.cidr == block.cidr]
-        if len(held) != 1 or any(index is not None for index in block.spec["allocations"]):
+        matching = [claim for claim in claims if claim.cidr == block.cidr]
+        if len(matching) != 1 or any(index is not None for index in block.spec["allocations"]):
             return
-        (own,) = held
-        if not any(claim.node == own.node for claim in claims if claim is not own):
+        (affinity,) = matching
+        if not any(claim.node == affinity.node for claim in claims if claim is not affinity):
             return
         self._leaving.add(name)
-        del self._blocks[name]  # from here on nobody is given an address of it
+        del self._blocks[name]  # stop allocating from it before the first await
         with suppress(NotFound):
-            await self._client.delete(BLOCK_AFFINITIES, own.name)
+            await self._client.delete(BLOCK_AFFINITIES, affinity.name)
         with suppress(NotFound):
             await self._client.delete(IPAM_BLOCKS, name)
 
     def _take(self, change: Change) -> None:
         name = change.object["metadata"]["name"]
-        known = self._blocks.get(name)
+        cached = self._blocks.get(name)
         if change.kind is ChangeKind.DELETED:
             self._leaving.discard(name)
-            if known is not None and _version(change.object) >= _version(known.stored):
+            if cached is not None and _version(change.object) >= _version(cached.stored):
                 del self._blocks[name]
-        elif known is not None:
-            if _version(change.object) > _version(known.stored):
-                known.rebase(change.object)
+        elif cached is not None:
+            if _version(change.object) > _version(cached.stored):
+                cached.rebase(change.object)
         elif name not in self._leaving:
             self._blocks[name] = _Block(change.object)
 
@@ -320,5 +311,5 @@ class Ipam:
 
 
 def _version(obj: KubeObject) -> int:
-    # Versions of one server's objects grow; the number itself is never shown or compared across servers.
+    # resourceVersion is formally opaque, but increases monotonically within one API server.
     return int(obj["metadata"]["resourceVersion"])

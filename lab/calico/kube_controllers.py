@@ -1,6 +1,6 @@
-"""calico-kube-controllers of one cluster, as far as the lab plays it: blocks of nodes that have left are given back.
+"""Simulate the node controller of calico-kube-controllers, which releases the IPAM blocks of deleted nodes.
 
-It works while a pod of its Deployment runs; what has to be done meanwhile is done when one runs again.
+Work is deferred while no pod of the Deployment is ready.
 """
 
 from __future__ import annotations
@@ -18,14 +18,7 @@ RETRY_S = 1.0
 
 
 class KubeControllers:
-    """Follows the nodes of a cluster.
-
-    Args:
-        client: talks to the cluster.
-        nodes: its Node objects.
-        affinities: its BlockAffinity objects.
-        blocks: its IPAMBlock objects.
-    """
+    """The node controller of one cluster. The caller runs the Node, BlockAffinity and IPAMBlock reflectors."""
 
     def __init__(self, client: ApiClient, *, nodes: Reflector, affinities: Reflector, blocks: Reflector) -> None:
         self._client = client
@@ -74,7 +67,7 @@ class KubeControllers:
             for block in blocks:
                 await self._client.delete(IPAM_BLOCKS, block["metadata"]["name"])
         except ApiError as error:
-            log.warning("blocks of %s, which is gone, are not all given back: %s", node, error)
+            log.warning("cannot release the IPAM blocks of deleted node %s: %s", node, error)
             asyncio.get_running_loop().call_later(RETRY_S, self._changed.set)
         else:
             self._gone.discard(node)

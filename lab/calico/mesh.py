@@ -1,4 +1,4 @@
-"""Calico as the agents process runs it: calico-node on every node, its CNI plugin, policy, Typha, and the operator."""
+"""Assemble and run the simulated Calico components of all clusters in the lab's agents process."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ IDENTITIES = (CALICO_NODE, CALICO_TYPHA, CALICO_KUBE_CONTROLLERS, TIGERA_OPERATO
 
 
 class CalicoMesh:
-    """See `lab.cluster.mesh.Mesh`."""
+    """Calico's implementation of the protocol in `lab.cluster.mesh`."""
 
     def __init__(self, topology: LabTopology, clients: Clients, fabric_ready: asyncio.Event) -> None:
         self._topology = topology
-        self.elsewhere = FarEndpoints()  # EndpointSlices say what is behind federated services
+        self.elsewhere = FarEndpoints()  # stays empty: federated services use EndpointSlices
         self._fabric_ready = fabric_ready
         self._watches = {region.name: ClusterWatch(clients[region.name, CALICO_NODE]) for region in topology.regions}
         self._typhas = [Typha(clients[region.name, CALICO_TYPHA], region.nodes) for region in topology.regions]
@@ -42,13 +42,13 @@ class CalicoMesh:
         self._operators = [Operator(clients[region.name, TIGERA_OPERATOR]) for region in topology.regions]
 
     def network(self, region: str) -> PodNetwork:
-        """Calico's CNI plugin."""
+        """Return the CNI plugin of a region."""
         nodes = {node.name: node.netns for node in self._topology.region(region).nodes}
         watch = self._watches[region]
         return CalicoPodNetwork(nodes, watch.ipam, watch.pod_mtu, self._engines[region].admit, self._fabric_ready)
 
     async def run(self) -> None:
-        """Run until cancelled; what does not route has time."""
+        """Run until cancelled, starting routing before the other components."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._controller.run(self._fabric_ready))
             await self.synced()
@@ -63,7 +63,7 @@ class CalicoMesh:
                 tasks.create_task(operator.run())
 
     async def synced(self) -> None:
-        """Wait for the first list of everything."""
+        """Wait for the initial list of every resource."""
         for watch in self._watches.values():
             await watch.synced()
 

@@ -1,4 +1,4 @@
-"""The Tigera operator of one cluster, as far as it tells how Calico fares: its TigeraStatus follows the workloads."""
+"""Simulate the Tigera operator's status reporting: derive TigeraStatus from the state of Calico's workloads."""
 
 from __future__ import annotations
 
@@ -22,61 +22,59 @@ _REQUIRED = (("DaemonSet", CALICO_NODE), ("Deployment", TYPHA), ("Deployment", K
 
 @dataclass(frozen=True)
 class Health:
-    """What the workloads come to: words about those that are not there, and about those that are not ready."""
+    """Status messages for the workloads that are missing or not ready."""
 
     missing: tuple[str, ...]
     unready: tuple[str, ...]
 
     @property
     def conditions(self) -> list[dict[str, str]]:
-        """The conditions of a TigeraStatus, without their times."""
-        waiting, lost = "; ".join(self.unready), "; ".join(self.missing)
-        well = not waiting and not lost
+        """The TigeraStatus conditions, without `lastTransitionTime`."""
+        unready, missing = "; ".join(self.unready), "; ".join(self.missing)
+        available = not unready and not missing
         return [
-            _condition("Available", well, "AllObjectsAvailable", "All objects available", "ResourceNotReady"),
-            _condition("Progressing", bool(waiting), "ResourceNotReady", waiting, "AllObjectsAvailable"),
-            _condition("Degraded", bool(lost), "ResourceMissing", lost, "AllObjectsAvailable"),
+            _condition("Available", available, "AllObjectsAvailable", "All objects available", "ResourceNotReady"),
+            _condition("Progressing", bool(unready), "ResourceNotReady", unready, "AllObjectsAvailable"),
+            _condition("Degraded", bool(missing), "ResourceMissing", missing, "AllObjectsAvailable"),
         ]
 
 
 def health(workloads: Iterable[KubeObject]) -> Health:
-    """How the workloads that Calico needs are."""
-    found = {(workload["kind"], workload["metadata"]["name"]): workload for workload in workloads}
-    missing = tuple(f'{kind} "{NAMESPACE}/{name}" is missing' for kind, name in _REQUIRED if (kind, name) not in found)
+    """Check that Calico's DaemonSet and Deployments exist and are ready."""
+    by_name = {(workload["kind"], workload["metadata"]["name"]): workload for workload in workloads}
+    missing = tuple(
+        f'{kind} "{NAMESPACE}/{name}" is missing' for kind, name in _REQUIRED if (kind, name) not in by_name
+    )
     unready = tuple(
-        f'{kind} "{NAMESPACE}/{name}" is not available (awaiting {waiting} of {wanted})'
+        f'{kind} "{NAMESPACE}/{name}" is not available (awaiting {pending} of {desired})'
         for kind, name in _REQUIRED
-        for workload in filter(None, [found.get((kind, name))])
-        for wanted, waiting in [_awaited(workload)]
-        if waiting or not wanted
+        for workload in filter(None, [by_name.get((kind, name))])
+        for desired, pending in [_awaited(workload)]
+        if pending or not desired
     )
     return Health(missing, unready)
 
 
 def _awaited(workload: KubeObject) -> tuple[int, int]:
-    """How many pods there should be, and how many of them are not ready or of an older generation."""
+    """Return the desired number of pods, and how many of them are not ready or not updated."""
     status = workload.get("status") or {}
     if workload["kind"] == "DaemonSet":
-        wanted, ready = status.get("desiredNumberScheduled", 0), status.get("numberReady", 0)
-        updated = status.get("updatedNumberScheduled", wanted)
+        desired, ready = status.get("desiredNumberScheduled", 0), status.get("numberReady", 0)
+        updated = status.get("updatedNumberScheduled", desired)
     else:
-        wanted = workload["spec"].get("replicas", 1)
+        desired = workload["spec"].get("replicas", 1)
         ready, updated = status.get("readyReplicas", 0), status.get("updatedReplicas", 0)
-    return wanted, wanted - min(ready, updated, wanted)
+    return desired, desired - min(ready, updated, desired)
 
 
-def _condition(kind: str, holds: bool, reason: str, message: str, otherwise: str) -> dict[str, str]:
-    if holds:
+def _condition(kind: str, is_true: bool, reason: str, message: str, false_reason: str) -> dict[str, str]:
+    if is_true:
         return {"type": kind, "status": "True", "reason": reason, "message": message}
-    return {"type": kind, "status": "False", "reason": otherwise, "message": ""}
+    return {"type": kind, "status": "False", "reason": false_reason, "message": ""}
 
 
 class Operator:
-    """Keeps TigeraStatus/calico of one cluster true.
-
-    Args:
-        client: talks to the cluster, as the operator.
-    """
+    """Maintains TigeraStatus/calico in one cluster. `client` authenticates as the operator."""
 
     def __init__(self, client: ApiClient) -> None:
         self._client = client
@@ -98,28 +96,29 @@ class Operator:
                 try:
                     await self._tell()
                 except ApiError as error:
-                    log.debug("TigeraStatus/%s: trying again: %s", STATUS, error)
+                    log.debug("TigeraStatus/%s: update failed, retrying: %s", STATUS, error)
                     await asyncio.sleep(RETRY_S)
                     continue
                 await changed.wait()
 
     async def _tell(self) -> None:
-        """Write the status unless it says so already."""
         status = self._statuses.get(STATUS)
         if status is None:
             await self._client.create(TIGERA_STATUSES, {"metadata": {"name": STATUS}, "spec": {}})
-        told = {each["type"]: each for each in ((status or {}).get("status") or {}).get("conditions", ())}
-        conditions = health(each for workloads in self._workloads for each in workloads).conditions
-        if any(_differs(condition, told.get(condition["type"])) for condition in conditions):
+        current = {item["type"]: item for item in ((status or {}).get("status") or {}).get("conditions", ())}
+        conditions = health(item for workloads in self._workloads for item in workloads).conditions
+        if any(_differs(condition, current.get(condition["type"])) for condition in conditions):
             now = timestamp(datetime.now(UTC))
-            timed = [condition | {"lastTransitionTime": _since(condition, told, now)} for condition in conditions]
-            await self._client.patch_status(TIGERA_STATUSES, STATUS, {"conditions": timed})
+            timestamped = [
+                condition | {"lastTransitionTime": _since(condition, current, now)} for condition in conditions
+            ]
+            await self._client.patch_status(TIGERA_STATUSES, STATUS, {"conditions": timestamped})
 
 
-def _differs(condition: Mapping[str, str], told: Mapping[str, Any] | None) -> bool:
-    return told is None or any(told.get(key) != value for key, value in condition.items())
+def _differs(condition: Mapping[str, str], current: Mapping[str, Any] | None) -> bool:
+    return current is None or any(current.get(key) != value for key, value in condition.items())
 
 
-def _since(condition: Mapping[str, str], told: Mapping[str, Mapping[str, str]], now: str) -> str:
-    before = told.get(condition["type"])
-    return before["lastTransitionTime"] if before and before["status"] == condition["status"] else now
+def _since(condition: Mapping[str, str], current: Mapping[str, Mapping[str, str]], now: str) -> str:
+    previous = current.get(condition["type"])
+    return previous["lastTransitionTime"] if previous and previous["status"] == condition["status"] else now

@@ -1,4 +1,4 @@
-"""Who may do what of Calico's components, beyond what calico-node has in every cluster."""
+"""Build RBAC roles and bindings for Calico's components."""
 
 from __future__ import annotations
 
@@ -13,25 +13,21 @@ READ = ("get", "list", "watch")
 
 
 def rule(group: str, resources: Sequence[str], verbs: Sequence[str], names: Sequence[str] = ()) -> dict[str, Any]:
-    """A PolicyRule; with `names`, only for the objects of these names."""
-    found: dict[str, Any] = {"apiGroups": [group], "resources": list(resources), "verbs": list(verbs)}
-    return found | ({"resourceNames": list(names)} if names else {})
+    """Return an RBAC PolicyRule, restricted to the `resourceNames` in `names` if there are any."""
+    base: dict[str, Any] = {"apiGroups": [group], "resources": list(resources), "verbs": list(verbs)}
+    return base | ({"resourceNames": list(names)} if names else {})
 
 
 def granted(
     name: str, account: tuple[str, str], rules: Sequence[dict[str, Any]], *, namespace: str | None = None
 ) -> list[KubeObject]:
-    """A Role and its binding in a namespace, or, without one, a ClusterRole and its binding.
+    """Return a Role and RoleBinding, or a ClusterRole and ClusterRoleBinding if `namespace` is None.
 
-    Args:
-        name: of both objects.
-        account: namespace and name of the ServiceAccount that is granted the rules.
-        rules: as `rule` makes them.
-        namespace: where they apply; None for the whole cluster.
+    Both objects are called `name`. `account` is the (namespace, name) of the ServiceAccount.
     """
     prefix = "" if namespace else "Cluster"
     metadata = {"name": name} | ({"namespace": namespace} if namespace else {})
-    home, who = account
+    account_namespace, account_name = account
     return [
         {"apiVersion": f"{_RBAC}/v1", "kind": f"{prefix}Role", "metadata": metadata, "rules": list(rules)},
         {
@@ -39,12 +35,12 @@ def granted(
             "kind": f"{prefix}RoleBinding",
             "metadata": dict(metadata),
             "roleRef": {"apiGroup": _RBAC, "kind": f"{prefix}Role", "name": name},
-            "subjects": [{"kind": "ServiceAccount", "name": who, "namespace": home}],
+            "subjects": [{"kind": "ServiceAccount", "name": account_name, "namespace": account_namespace}],
         },
     ]
 
 
 def bgp_password_rights() -> list[KubeObject]:
-    """What calico-node needs to sign its sessions."""
+    """Return the Role and RoleBinding that let calico-node read the BGP password."""
     rules = [rule("", ["secrets"], READ, [BGP_SECRET])]
     return granted("bgp-passwords", ("calico-system", "calico-node"), rules, namespace=BGP_SECRET_NAMESPACE)

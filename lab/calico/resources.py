@@ -1,7 +1,7 @@
-"""Calico's objects as typed values, defaults filled in as Calico's own clients do (raw `crd.` objects carry none).
+"""Parse and build Calico's node, IPAM and BGP resources.
 
-A field that Calico would refuse raises `BadObjectError`; whoever watches then leaves that one object out, as a
-component that meets an invalid object does.
+Raw `crd.projectcalico.org` objects carry no defaults, so the parsers apply those of Calico's clients. An invalid object
+raises `BadObjectError`, and watchers skip it as Calico's components do.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ TUNNEL_MAC_ANNOTATION = "projectcalico.org/VXLANTunnelMACAddr"
 
 
 def cluster_object(kind: str, name: str, spec: dict[str, Any]) -> KubeObject:
-    """An object of Calico's that is in no namespace, as its first version in the API."""
+    """Build a cluster-scoped `crd.projectcalico.org/v1` object."""
     return {"apiVersion": f"{GROUP}/v1", "kind": kind, "metadata": {"name": name}, "spec": spec}
 
 
@@ -46,19 +46,18 @@ REMOTE_CLUSTERS = _resource("remoteclusterconfigurations", "RemoteClusterConfigu
 
 
 class BadObjectError(ValueError):
-    """An object that cannot be understood; the message names it and the reason."""
+    """A Calico resource is invalid. The message names the object and the reason."""
 
 
 @dataclass(frozen=True)
 class CalicoNode:
-    """What Calico knows of a node, from the core Node's labels and annotations.
+    """Calico's view of a Kubernetes Node, from its labels and annotations.
 
     Attributes:
-        address: the node's address with the prefix length of its subnet.
-        as_number: the node's own AS, None for the cluster's.
-        reflector_cluster_id: set on route reflectors.
-        tunnel_address: address of its VXLAN device, the tunnel endpoint.
-        tunnel_mac: MAC of that device.
+        address: the node IP with the prefix length of its subnet.
+        as_number: the per-node ASN, or None for the cluster's default.
+        reflector_cluster_id: set only on route reflectors.
+        tunnel_address: the IP of the VXLAN device.
     """
 
     name: str
@@ -69,17 +68,14 @@ class CalicoNode:
     tunnel_address: IPv4Address | None
     tunnel_mac: str | None
 
-    def matches(self, selects: Predicate) -> bool:
-        """Whether the selector chooses this node."""
-        return selects(dict(self.labels))
+    def matches(self, selector: Predicate) -> bool:
+        """Return whether the selector matches this node's labels."""
+        return selector(dict(self.labels))
 
 
 @dataclass(frozen=True)
 class IpPool:
-    """A pool. `disabled` ones give no addresses but count in every other respect.
-
-    `vxlan_mode` is "Never", "Always" or "CrossSubnet".
-    """
+    """An IPPool. `disabled` only stops allocation. `vxlan_mode` is "Never", "Always" or "CrossSubnet"."""
 
     name: str
     cidr: IPv4Network
@@ -102,7 +98,7 @@ class BgpConfiguration:
 
 @dataclass(frozen=True)
 class SecretKey:
-    """A value of a Secret in calico-node's namespace."""
+    """A reference to a key of a Secret in calico-node's namespace."""
 
     name: str
     key: str
@@ -110,9 +106,9 @@ class SecretKey:
 
 @dataclass(frozen=True)
 class BgpPeer:
-    """A peering. Both `node` and `node_selector` None: every node. Either `peer_ip` or `peer_selector` is set.
+    """A BGPPeer, which is global if `node` and `node_selector` are both None.
 
-    `password` says where the key that signs the session's TCP segments (RFC 2385) is kept.
+    Exactly one of `peer_ip` and `peer_selector` is set. `password` references the TCP MD5 key (RFC 2385).
     """
 
     name: str
@@ -127,11 +123,7 @@ class BgpPeer:
 
 @dataclass(frozen=True)
 class FelixConfiguration:
-    """The data plane's settings that matter between nodes.
-
-    Attributes:
-        vxlan_mtu: of the tunnel device, and of pods with it; 0 for what the node's own device leaves room for.
-    """
+    """The Felix settings for inter-node traffic. `vxlan_mtu` also applies to pods; 0 derives it from the underlay."""
 
     external_nodes: tuple[IPv4Network, ...] = ()
     vxlan_vni: int = VXLAN_VNI
@@ -149,7 +141,7 @@ class BlockAffinity:
 
 @dataclass(frozen=True)
 class CalicoCluster:
-    """Everything that one cluster's API server says to Calico, at one moment; of passwords only those it may use."""
+    """A snapshot of one cluster's Calico resources, and the BGP passwords that calico-node may read."""
 
     nodes: tuple[CalicoNode, ...] = ()
     pools: tuple[IpPool, ...] = ()
@@ -164,23 +156,23 @@ Value = TypeVar("Value")
 
 
 def read_node(obj: KubeObject) -> CalicoNode:
-    """The Calico side of a core Node. Raises BadObjectError when it has no usable address annotation."""
+    """Parse a Kubernetes Node. Raises BadObjectError if its address annotation is missing or invalid."""
     with naming(obj):
-        notes = obj["metadata"].get("annotations") or {}
-        own_as, tunnel = notes.get(AS_ANNOTATION), notes.get(TUNNEL_ADDRESS_ANNOTATION)
+        node_annotations = obj["metadata"].get("annotations") or {}
+        asn, tunnel = node_annotations.get(AS_ANNOTATION), node_annotations.get(TUNNEL_ADDRESS_ANNOTATION)
         return CalicoNode(
             name=obj["metadata"]["name"],
-            address=IPv4Interface(notes[ADDRESS_ANNOTATION]),
+            address=IPv4Interface(node_annotations[ADDRESS_ANNOTATION]),
             labels=tuple((obj["metadata"].get("labels") or {}).items()),
-            as_number=int(own_as) if own_as else None,
-            reflector_cluster_id=notes.get(REFLECTOR_ANNOTATION) or None,
+            as_number=int(asn) if asn else None,
+            reflector_cluster_id=node_annotations.get(REFLECTOR_ANNOTATION) or None,
             tunnel_address=IPv4Address(tunnel) if tunnel else None,
-            tunnel_mac=notes.get(TUNNEL_MAC_ANNOTATION) or None,
+            tunnel_mac=node_annotations.get(TUNNEL_MAC_ANNOTATION) or None,
         )
 
 
 def read_pool(obj: KubeObject) -> IpPool:
-    """An IPPool. Raises BadObjectError."""
+    """Parse an IPPool. Raises BadObjectError."""
     with naming(obj):
         spec = obj["spec"]
         return IpPool(
@@ -196,7 +188,7 @@ def read_pool(obj: KubeObject) -> IpPool:
 
 
 def read_bgp_configuration(obj: KubeObject) -> BgpConfiguration:
-    """A BGPConfiguration. Raises BadObjectError."""
+    """Parse a BGPConfiguration. Raises BadObjectError."""
     with naming(obj):
         spec = obj.get("spec") or {}
         return BgpConfiguration(
@@ -207,7 +199,7 @@ def read_bgp_configuration(obj: KubeObject) -> BgpConfiguration:
 
 
 def read_bgp_peer(obj: KubeObject) -> BgpPeer:
-    """A BGPPeer. A port in `peerIP` is not supported by the lab and makes it a bad object. Raises BadObjectError."""
+    """Parse a BGPPeer. Raises BadObjectError, also for a port in `peerIP`, which the lab does not support."""
     with naming(obj):
         spec = obj["spec"]
         peer_ip, peer_selector = spec.get("peerIP"), spec.get("peerSelector")
@@ -227,7 +219,7 @@ def read_bgp_peer(obj: KubeObject) -> BgpPeer:
 
 
 def read_passwords(secret: KubeObject) -> tuple[tuple[SecretKey, str], ...]:
-    """Every value of a Secret, with the key that BGPPeers name it by. Raises BadObjectError."""
+    """Return (reference, password) for each key of a Secret. Raises BadObjectError."""
     with naming(secret):
         name, data = secret["metadata"]["name"], secret.get("data") or {}
         values = {key: b64decode(data[key]).decode().strip() for key in sorted(data)}
@@ -238,7 +230,7 @@ def read_passwords(secret: KubeObject) -> tuple[tuple[SecretKey, str], ...]:
 
 
 def read_felix_configuration(obj: KubeObject) -> FelixConfiguration:
-    """A FelixConfiguration. Raises BadObjectError."""
+    """Parse a FelixConfiguration. Raises BadObjectError."""
     with naming(obj):
         spec = obj.get("spec") or {}
         return FelixConfiguration(
@@ -249,10 +241,10 @@ def read_felix_configuration(obj: KubeObject) -> FelixConfiguration:
 
 
 def read_block_affinity(obj: KubeObject) -> BlockAffinity | None:
-    """A confirmed BlockAffinity; None for one that is pending or about to go. Raises BadObjectError."""
+    """Parse a BlockAffinity, or return None if it is unconfirmed or being deleted. Raises BadObjectError."""
     with naming(obj):
         spec = obj["spec"]
-        # `deleted` is the text "true" or "false" in v1.
+        # In v1, `deleted` is the string "true" or "false".
         if spec.get("state") not in (None, "", "confirmed") or str(spec.get("deleted", "false")).lower() == "true":
             return None
         return BlockAffinity(name=obj["metadata"]["name"], node=spec["node"], cidr=IPv4Network(spec["cidr"]))
@@ -263,9 +255,9 @@ def read_all(
     objects: Iterable[KubeObject],
     on_error: Callable[[BadObjectError], Any],
 ) -> tuple[Value, ...]:
-    """The objects as values, sorted by name; those that cannot be understood go to `on_error` and are left out."""
+    """Parse objects in name order. Invalid ones are reported to `on_error` and skipped."""
     values = []
-    for obj in sorted(objects, key=lambda each: str(each["metadata"]["name"])):
+    for obj in sorted(objects, key=lambda item: str(item["metadata"]["name"])):
         try:
             value = read(obj)
         except BadObjectError as error:
@@ -277,7 +269,7 @@ def read_all(
 
 
 def block_name(cidr: IPv4Network) -> str:
-    """The name of the IPAMBlock of that range: "192-168-64-0-26"."""
+    """Return the IPAMBlock name for a CIDR, such as "192-168-64-0-26"."""
     return str(cidr).replace(".", "-").replace("/", "-")
 
 
@@ -287,31 +279,31 @@ def _secret_key(password: KubeObject | None) -> SecretKey | None:
 
 
 def _selector(text: str) -> str:
-    """Check a selector where the object is read, so that nobody meets a broken one later."""
+    """Validate a selector at parse time, so that evaluating it later cannot fail."""
     parse_selector(text)
     return text
 
 
 @contextmanager
 def naming(obj: KubeObject) -> Iterator[None]:
-    """Turn the errors of reading a field into one that names the object."""
-    who = f"{obj.get('kind', 'object')}/{obj['metadata']['name']}"
+    """Convert parsing errors to a BadObjectError that names the object."""
+    name = f"{obj.get('kind', 'object')}/{obj['metadata']['name']}"
     try:
         yield
     except KeyError as error:
-        raise BadObjectError(f"{who}: {error.args[0]} is missing") from error
+        raise BadObjectError(f"{name}: {error.args[0]} is missing") from error
     except (ValueError, TypeError, AttributeError) as error:
-        raise BadObjectError(f"{who}: {error}") from error
+        raise BadObjectError(f"{name}: {error}") from error
 
 
 def block_affinity(node: str, cidr: IPv4Network) -> KubeObject:
-    """The confirmed claim of a node on a block."""
+    """Build a confirmed BlockAffinity."""
     spec = {"cidr": str(cidr), "deleted": "false", "node": node, "state": "confirmed", "type": "host"}
     return cluster_object("BlockAffinity", f"{node}-{block_name(cidr)}", spec)
 
 
 def empty_block(node: str, cidr: IPv4Network) -> KubeObject:
-    """A block of which no address is given out."""
+    """Build an IPAMBlock with no allocations."""
     spec = {
         "affinity": f"host:{node}",
         "allocations": [None] * cidr.num_addresses,

@@ -1,6 +1,7 @@
-"""Calico's side of a new cluster: the kinds it registers, and the objects of the published environment.
+"""Build the initial Calico objects of a lab cluster: CRDs, IP pools, BGP peerings and workloads.
 
-Names and fields are those of tigera-solutions/calico-cockroachdb-service-federation, with VXLAN in the place of IPIP.
+Names and fields follow the reference environment, tigera-solutions/calico-cockroachdb-service-federation, with VXLAN
+instead of IPIP.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ _CLUSTER_KINDS = {
 
 
 def kinds() -> list[KubeObject]:
-    """The CustomResourceDefinitions of `crd.projectcalico.org` and of the operator."""
+    """Return the CRDs of `crd.projectcalico.org` and `operator.tigera.io`."""
     return [
         *(
             custom_kind(GROUP, "v1", plural, kind, namespaced=kinds is _NAMESPACED_KINDS, schema=schema_of(kind))
@@ -69,57 +70,57 @@ def kinds() -> list[KubeObject]:
 
 
 def namespaces() -> tuple[str, ...]:
-    """The namespaces that Calico lives in."""
+    """Return Calico's namespaces."""
     return (NAMESPACE, control_plane.OPERATOR_NAMESPACE)
 
 
 def service_accounts() -> tuple[tuple[str, str], ...]:
-    """Namespace and name of the accounts that calico-node and the control plane use."""
+    """Return (namespace, name) of the ServiceAccounts of calico-node and the control plane."""
     return ((NAMESPACE, "calico-node"), *control_plane.service_accounts())
 
 
 def node_labels(node: LabNode) -> dict[str, str]:
-    """What kubeadm and the administrator note on the Node object of the control plane, which is the reflector too."""
+    """Return the extra Node labels. The control plane node is also the route reflector."""
     return {"node-role.kubernetes.io/control-plane": "", REFLECTOR_LABEL: "true"} if node.is_reflector else {}
 
 
 def node_conditions(_node: LabNode) -> list[KubeObject]:
-    """None but the kubelet's own."""
+    """Return no conditions: a Calico lab has only the kubelet's."""
     return []
 
 
 def node_annotations(region: LabRegion, node: LabNode) -> dict[str, str]:
-    """What calico-node notes on its Node object."""
-    notes = {
+    """Return the annotations that calico-node sets on its Node."""
+    values = {
         ADDRESS_ANNOTATION: f"{node.address}/{region.plan.node_cidr.prefixlen}",
         TUNNEL_ADDRESS_ANNOTATION: str(node.tunnel_address),
         TUNNEL_MAC_ANNOTATION: node.tunnel_mac,
     }
     if node.is_reflector:
-        notes[REFLECTOR_ANNOTATION] = str(region.plan.cluster_id)
-    return notes
+        values[REFLECTOR_ANNOTATION] = str(region.plan.cluster_id)
+    return values
 
 
 def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
-    """Calico's objects of one cluster: pools, BGP, Felix, blocks and their owners, policy."""
-    others = [other for other in topology.regions if other is not region]
+    """Return a cluster's RBAC, BGP, Felix, IPAM and policy objects."""
+    remotes = [remote for remote in topology.regions if remote is not region]
     return [
         *bgp_password_rights(),
         *control_plane.objects(region, CALICO_VERSION),
         _cluster_information(topology, region),
         _bgp_configuration(region),
         _reflector_peering(),
-        *(_remote_peering(other) for other in others),
-        _felix_configuration(others),
+        *(_remote_peering(remote) for remote in remotes),
+        _felix_configuration(remotes),
         _pool("default-ipv4-ippool", region.plan.pod_cidr, blockSize=region.plan.block_size, natOutgoing=True),
-        *(pool for other in others for pool in _remote_pools(other)),
+        *(pool for remote in remotes for pool in _remote_pools(remote)),
         *(claim for node in region.nodes for claim in (block_affinity(node.name, node.block), _first_block(node))),
         *policy.objects(topology, region),
     ]
 
 
 def workloads(_topology: LabTopology, region: LabRegion) -> list[KubeObject]:
-    """calico-node, Typha and kube-controllers, with their pods, so that nothing need wait for a controller."""
+    """Return calico-node, Typha and kube-controllers with their pods, so that start-up waits for no controller."""
     spec = {
         "containers": [
             {
@@ -143,7 +144,7 @@ def workloads(_topology: LabTopology, region: LabRegion) -> list[KubeObject]:
 
 
 def _first_block(node: LabNode) -> KubeObject:
-    """The node's first block, whose first address is that of its tunnel device."""
+    """Build the node's first IPAMBlock, with its first IP allocated to the tunnel device."""
     block = empty_block(node.name, node.block)
     block["spec"]["allocations"][0] = 0
     block["spec"]["unallocated"].remove(0)
@@ -157,7 +158,7 @@ def _first_block(node: LabNode) -> KubeObject:
 
 
 def _cluster_letter(region: LabRegion) -> str:
-    """The letter that the published environment calls a cluster by: A, B, C."""
+    """Return the cluster's letter in the reference environment: a, b or c."""
     return ascii_lowercase[region.index]
 
 
@@ -166,12 +167,12 @@ def _pool(name: str, cidr: IPv4Network, **fields: Any) -> KubeObject:
     return cluster_object("IPPool", name, spec)
 
 
-def _remote_pools(other: LabRegion) -> tuple[KubeObject, KubeObject]:
-    """The other cluster's ranges as disabled pools: no address comes from them, no masquerade goes towards them."""
-    letter = _cluster_letter(other)
+def _remote_pools(remote: LabRegion) -> tuple[KubeObject, KubeObject]:
+    """Build disabled pools for a remote cluster's CIDRs, which exempts them from SNAT without allocating from them."""
+    letter = _cluster_letter(remote)
     return (
-        _pool(f"fed-ipv4-cluster{letter}", other.plan.pod_cidr, natOutgoing=False, disabled=True),
-        _pool(f"fed-serviceips-cluster{letter}", other.plan.service_cidr, natOutgoing=False, disabled=True),
+        _pool(f"fed-ipv4-cluster{letter}", remote.plan.pod_cidr, natOutgoing=False, disabled=True),
+        _pool(f"fed-serviceips-cluster{letter}", remote.plan.service_cidr, natOutgoing=False, disabled=True),
     )
 
 
@@ -194,22 +195,22 @@ def _bgp_password() -> dict[str, Any]:
     return {"secretKeyRef": {"name": BGP_SECRET, "key": BGP_PASSWORD_KEY}}
 
 
-def _remote_peering(other: LabRegion) -> KubeObject:
+def _remote_peering(remote: LabRegion) -> KubeObject:
     spec = {
-        "asNumber": other.plan.as_number,
+        "asNumber": remote.plan.as_number,
         "keepOriginalNextHop": True,
         "nodeSelector": f"{REFLECTOR_LABEL} == 'true'",
         "password": _bgp_password(),
-        "peerIP": str(other.nodes[0].address),
+        "peerIP": str(remote.nodes[0].address),
     }
-    return cluster_object("BGPPeer", f"remote-rr-{other.name}", spec)
+    return cluster_object("BGPPeer", f"remote-rr-{remote.name}", spec)
 
 
-def _felix_configuration(others: list[LabRegion]) -> KubeObject:
+def _felix_configuration(remotes: list[LabRegion]) -> KubeObject:
     spec = {
-        # As the operator has it; Felix itself would drop what pods send to their own node.
+        # The operator's default. Felix's own default drops traffic from pods to their node.
         "defaultEndpointToHostAction": "Accept",
-        "externalNodesList": [str(other.plan.node_cidr) for other in others],
+        "externalNodesList": [str(remote.plan.node_cidr) for remote in remotes],
         "logSeverityScreen": "Info",
     }
     return cluster_object("FelixConfiguration", "default", spec)

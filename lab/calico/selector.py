@@ -1,9 +1,8 @@
-"""Calico's label selectors: what policies, rules, `nodeSelector` and `peerSelector` choose.
+"""Parse Calico label selectors into predicates over labels.
 
-The language is the one that Calico's documentation gives: `all()`, `global()`, `has(k)`, `k == 'v'`, `k != 'v'`,
-`k in {'a', 'b'}`, `k not in {...}`, `k contains 'v'`, `k starts with 'v'`, `k ends with 'v'`, `!`, `&&`, `||` and
-brackets. A selector is parsed once and gives a predicate over labels. The judges have a reader of their own: what plays
-Calico must share no mistake with what judges it.
+The grammar follows Calico's documentation: `all()`, `global()`, `has(k)`, `k == 'v'`, `k != 'v'`, `k in {'a', 'b'}`,
+`k not in {...}`, `k contains 'v'`, `k starts with 'v'`, `k ends with 'v'`, `!`, `&&`, `||` and parentheses. The judges
+have a separate parser, so that a bug in one cannot mask the same bug in the other.
 """
 
 from __future__ import annotations
@@ -29,20 +28,20 @@ _OPERATOR = re.compile(r"(?:(contains|in)|(starts|ends)[ \t]*(with)|(not)[ \t]*(
 
 
 class SelectorError(ValueError):
-    """The text is not a selector; the message quotes it and says where it breaks."""
+    """A selector has a syntax error. The message quotes the selector and the offending token."""
 
 
 def parse_selector(text: str, *, prefix: str = "", within: str = "") -> Predicate:
-    """The predicate that the selector stands for. An empty selector chooses everything, as in Calico.
+    """Parse a selector. As in Calico, an empty selector is equivalent to `all()`.
 
     Args:
         text: the selector.
-        prefix: what to put before every key: what a pod inherits from its namespace or its account has one.
-        within: a key that `all()` asks for, and that `global()` asks to be absent: "" for `all()` and `global()` that
-            choose everything. So Calico tells what is in a namespace from what is not.
+        prefix: prepended to every key, to match labels inherited from a Namespace or ServiceAccount.
+        within: a label that `all()` requires and `global()` requires to be absent, which distinguishes namespaced from
+            global resources. If empty, both match everything.
 
     Raises:
-        SelectorError: the text is not a selector.
+        SelectorError: the syntax is invalid.
     """
     return _Parser(text, prefix, within).parse()
 
@@ -52,7 +51,7 @@ def _everything(_labels: Labels) -> bool:
 
 
 class _Parser:
-    """Recursive descent over the text; each method reads one level of the grammar."""
+    """A recursive descent parser with one method per grammar rule."""
 
     def __init__(self, text: str, prefix: str, within: str) -> None:
         self._text = text
@@ -65,7 +64,7 @@ class _Parser:
             return self._all()
         predicate = self._any_of()
         if not self._is_over():
-            raise self._error("the end")
+            raise self._error("end of input")
         return predicate
 
     def _is_over(self) -> bool:
@@ -76,17 +75,17 @@ class _Parser:
 
     def _error(self, expected: str) -> SelectorError:
         if self._is_over():
-            return SelectorError(f"selector {self._text!r}: expected {expected}, found the end")
-        found = self._next()
-        if found is None:
-            return SelectorError(f"selector {self._text!r}: cannot read {self._text[self._at :]!r}")
-        return SelectorError(f"selector {self._text!r}: expected {expected}, found {found.group().strip()}")
+            return SelectorError(f"selector {self._text!r}: expected {expected}, found end of input")
+        token = self._next()
+        if token is None:
+            return SelectorError(f"selector {self._text!r}: cannot parse {self._text[self._at :]!r}")
+        return SelectorError(f"selector {self._text!r}: expected {expected}, found {token.group().strip()}")
 
     def _accept(self, symbol: str) -> bool:
-        found = self._next()
-        if found is None or found["symbol"] != symbol:
+        token = self._next()
+        if token is None or token["symbol"] != symbol:
             return False
-        self._at = found.end()
+        self._at = token.end()
         return True
 
     def _expect(self, symbol: str) -> None:
@@ -117,23 +116,23 @@ class _Parser:
 
     def _call(self) -> Predicate | None:
         self._skip_blanks()
-        found = _CALL.match(self._text, self._at)
-        if found is None:
+        token = _CALL.match(self._text, self._at)
+        if token is None:
             return None
-        self._at = found.end()
-        if found[1]:
-            return self._all() if found[1] == "all" else self._global()
+        self._at = token.end()
+        if token[1]:
+            return self._all() if token[1] == "all" else self._global()
         key = self._key()
         self._expect(")")
         return lambda labels: key in labels
 
     def _all(self) -> Predicate:
-        within = self._within
-        return (lambda labels: within in labels) if within else _everything
+        scope_label = self._within
+        return (lambda labels: scope_label in labels) if scope_label else _everything
 
     def _global(self) -> Predicate:
-        within = self._within
-        return (lambda labels: within not in labels) if within else _everything
+        scope_label = self._within
+        return (lambda labels: scope_label not in labels) if scope_label else _everything
 
     def _comparison(self) -> Predicate:
         key = self._key()
@@ -162,29 +161,29 @@ class _Parser:
 
     def _operator(self) -> str:
         self._skip_blanks()
-        found = _OPERATOR.match(self._text, self._at)
-        if found is None:
+        token = _OPERATOR.match(self._text, self._at)
+        if token is None:
             raise self._error("an operator")
-        self._at = found.end()
-        return " ".join(filter(None, found.groups()))
+        self._at = token.end()
+        return " ".join(filter(None, token.groups()))
 
     def _skip_blanks(self) -> None:
         while self._text[self._at : self._at + 1] in (" ", "\t"):
             self._at += 1
 
     def _key(self) -> str:
-        found = self._next()
-        if found is None or found["word"] is None:
+        token = self._next()
+        if token is None or token["word"] is None:
             raise self._error("a label key")
-        self._at = found.end()
-        return self._prefix + found["word"]
+        self._at = token.end()
+        return self._prefix + token["word"]
 
     def _string(self) -> str:
-        found = self._next()
-        if found is None or found["string"] is None:
+        token = self._next()
+        if token is None or token["string"] is None:
             raise self._error("a quoted value")
-        self._at = found.end()
-        return found["string"][1:-1]
+        self._at = token.end()
+        return token["string"][1:-1]
 
     def _strings(self) -> frozenset[str]:
         self._expect("{")

@@ -1,16 +1,12 @@
-"""Typha of one cluster: the part that federates it with others, as Calico Enterprise has it.
+"""Simulate Calico Enterprise's Typha federation, which syncs the endpoints of remote clusters.
 
-Open-source Calico has no federation; here it is played with its published surface. For every
-RemoteClusterConfiguration Typha takes the kubeconfig in the Secret that it names, connects to that cluster's API server
-from its own node, through the VPCs' routers, lists and watches what is federated, and says in its log how that stands.
+Open-source Calico has no federation, so this follows the documented behavior. For each RemoteClusterConfiguration,
+Typha connects from its pod's node to the remote API server with the kubeconfig in the referenced Secret, lists and
+watches the federated resources, and logs the sync status. Unlike the product, it retries after 1 s instead of 10 s and
+picks up a changed kubeconfig without a restart.
 
-It runs while a Typha pod does and in the network of that pod's node; the pod's container shows the log. Two things
-differ from the product: it tries again after one second, where that waits for ten, and a kubeconfig that changes is
-used at once, where that asks for a restart.
-
-What it has read of other clusters' pods is what policy knows of them. When a connection is lost, the last that it read
-stays; the pods of a cluster go when its RemoteClusterConfiguration does, or when a Typha that begins anew cannot read
-them.
+Cached endpoints survive a lost connection. They are removed when the RemoteClusterConfiguration is deleted, or when a
+restarted Typha cannot list them.
 """
 
 from __future__ import annotations
@@ -51,16 +47,16 @@ from lab.topology import LabNode
 
 RETRY_S = 1.0
 FEDERATED = (NODES, PODS, NAMESPACES, SERVICE_ACCOUNTS)
-"""Pods, and what they inherit labels from."""
+"""The resources that are synced from remote clusters."""
 
 
 class UnusableError(Exception):
-    """A RemoteClusterConfiguration or its Secret cannot be used; the text says why."""
+    """A RemoteClusterConfiguration or its Secret is invalid."""
 
 
 @dataclass(frozen=True)
 class RemoteAccess:
-    """How another cluster's API server is reached: URL, PEM text of its authority, and a token."""
+    """A remote API server's URL, CA certificate (PEM) and bearer token."""
 
     server: str
     ca: str
@@ -68,30 +64,30 @@ class RemoteAccess:
 
 
 def read_kubeconfig(text: str) -> RemoteAccess:
-    """The access that the current context of a kubeconfig describes.
+    """Return the credentials of a kubeconfig's current context.
 
     Raises:
-        UnusableError: it is no kubeconfig, or one without a server, an authority or a token.
+        RemoteConfigError: the kubeconfig is malformed, or lacks a server, CA or token.
     """
     try:
         document = yaml.safe_load(text)
         context = _named(document["contexts"], document["current-context"])["context"]
         cluster = _named(document["clusters"], context["cluster"])["cluster"]
         user = _named(document["users"], context["user"])["user"]
-        authority = b64decode(cluster["certificate-authority-data"]).decode()
-        ssl.create_default_context(cadata=authority)  # raises ssl.SSLError, an OSError, for what is no certificate
-        return RemoteAccess(cluster["server"], authority, user["token"].strip())
+        ca = b64decode(cluster["certificate-authority-data"]).decode()
+        ssl.create_default_context(cadata=ca)  # validates the CA; ssl.SSLError is an OSError
+        return RemoteAccess(cluster["server"], ca, user["token"].strip())
     except (yaml.YAMLError, StopIteration, LookupError, AttributeError, TypeError, ValueError, OSError) as error:
-        raise UnusableError(f"the kubeconfig cannot be used: {type(error).__name__} {error}") from None
+        raise UnusableError(f"invalid kubeconfig: {type(error).__name__} {error}") from None
 
 
 def read_access(configuration: KubeObject, secrets: Reflector) -> RemoteAccess:
-    """The access that a RemoteClusterConfiguration leads to. Raises UnusableError."""
+    """Return the credentials that a RemoteClusterConfiguration references. Raises RemoteConfigError."""
     reference = configuration["spec"].get("clusterAccessSecret") or {}
     name = reference.get("name", "")
     secret = secrets.get(name, reference.get("namespace") or NAMESPACE)
     if secret is None:
-        raise UnusableError(f"Cluster access secret was not found: {name or 'none is named'}")
+        raise UnusableError(f"Cluster access secret was not found: {name or 'no name specified'}")
     data = {key: b64decode(value).decode() for key, value in (secret.get("data") or {}).items()}
     if data.get("datastoreType") != "kubernetes":
         raise UnusableError(f"datastoreType of secret {name} is {data.get('datastoreType')!r}, not 'kubernetes'")
@@ -99,15 +95,7 @@ def read_access(configuration: KubeObject, secrets: Reflector) -> RemoteAccess:
 
 
 class Typha:
-    """Typha of one cluster, wherever its pods run.
-
-    Args:
-        client: talks to the own cluster, as Typha.
-        nodes: the nodes of the cluster.
-
-    Attributes:
-        remote_pods: what it knows of the pods of other clusters.
-    """
+    """Runs a syncer for each running Typha pod of one cluster. `client` authenticates as Typha."""
 
     def __init__(self, client: ApiClient, nodes: tuple[LabNode, ...]) -> None:
         self.remote_pods = RemotePods()
@@ -117,7 +105,7 @@ class Typha:
         self._secrets = Reflector(client, SECRETS, namespace=NAMESPACE)
 
     async def run(self) -> None:
-        """Run until cancelled. The nodes' networks must be there."""
+        """Run until cancelled. The nodes' network namespaces must exist."""
         changed = asyncio.Event()
         reflectors = (self._pods, self._remotes, self._secrets)
         for reflector in reflectors:
@@ -136,13 +124,13 @@ class Typha:
                     pod, node = key[0], self._nodes[pods[key]]
                     log = host_tree(node.name) / TYPHA_LOGS / f"{pod}.log"
                     running[key] = _Run(node, log, self.remote_pods, tasks)
-                for run in running.values():
-                    run.follow(self._remotes, self._secrets)
+                for container in running.values():
+                    container.follow(self._remotes, self._secrets)
                 await changed.wait()
 
 
 def _running(pods: Reflector) -> Iterator[tuple[tuple[str, str], str]]:
-    """Name of the pod and id of its container, and the node, of every Typha that runs."""
+    """Yield ((pod name, container ID), node name) for each running Typha container."""
     for pod in pods:
         for container in pod.get("status", {}).get("containerStatuses") or ():
             if "running" in (container.get("state") or {}) and not pod["metadata"].get("deletionTimestamp"):
@@ -150,7 +138,7 @@ def _running(pods: Reflector) -> Iterator[tuple[tuple[str, str], str]]:
 
 
 class _Run:
-    """One run of a Typha container: its log, its health port, and a task for every remote cluster."""
+    """A running Typha container: its log, its health port and one sync task per remote cluster."""
 
     def __init__(self, node: LabNode, file: Path, pods: RemotePods, tasks: asyncio.TaskGroup) -> None:
         self._node = node
@@ -159,76 +147,75 @@ class _Run:
         file.unlink(missing_ok=True)
         self._log = _Log(file.open("w"))
         self._tasks = tasks
-        # Typha is ready once it has read its own cluster, and it has before it comes here.
+        # Typha is ready once it has synced the local cluster, which is already the case here.
         self._health = tasks.create_task(
             serve_health(node.netns, str(node.address), TYPHA_HEALTH_PORT, is_ready=lambda: True)
         )
         self._remotes: dict[str, tuple[RemoteAccess, asyncio.Task[None]]] = {}
 
     def follow(self, configurations: Reflector, secrets: Reflector) -> None:
-        """Connect to what is configured now, and to nothing else."""
-        wanted: dict[str, RemoteAccess] = {}
+        """Start and stop sync tasks to match the RemoteClusterConfigurations."""
+        desired: dict[str, RemoteAccess] = {}
         configured = {configuration["metadata"]["name"]: configuration for configuration in configurations}
         for name, configuration in configured.items():
             try:
-                wanted[name] = read_access(configuration, secrets)
+                desired[name] = read_access(configuration, secrets)
             except UnusableError as error:
                 self._log.warning(f"Unable to get datastore config: {error} {remote_name(name)}")
                 if name not in self._remotes:
                     self._pods.forget(name)
         for name, (access, task) in tuple(self._remotes.items()):
-            if wanted.get(name) != access:
+            if desired.get(name) != access:
                 self._log.info(f"Stop syncer for {remote_name(name)}")
                 task.cancel()
                 del self._remotes[name]
                 if name not in configured:
                     self._pods.forget(name)
-        for name in wanted.keys() - self._remotes.keys():
-            task = self._tasks.create_task(_follow_remote(name, wanted[name], self._node, self._pods, self._log))
-            self._remotes[name] = wanted[name], task
+        for name in desired.keys() - self._remotes.keys():
+            task = self._tasks.create_task(_follow_remote(name, desired[name], self._node, self._pods, self._log))
+            self._remotes[name] = desired[name], task
 
     def stop(self) -> None:
-        """End with the container."""
         for _, task in self._remotes.values():
             task.cancel()
         self._health.cancel()
         self._log.close()
 
 
-async def _follow_remote(name: str, access: RemoteAccess, node: LabNode, pods: RemotePods, words: _Log) -> None:
-    """Stay connected to one remote cluster until cancelled."""
-    who, has_read = remote_name(name), False
+async def _follow_remote(name: str, access: RemoteAccess, node: LabNode, pods: RemotePods, log: _Log) -> None:
+    """List and watch one remote cluster until cancelled, reconnecting after errors."""
+    log_name, has_synced = remote_name(name), False
     while True:
-        words.info(f"Creating syncer for {who}")
+        log.info(f"Creating syncer for {log_name}")
         try:
             async with ApiClient(
                 access.server, ca=access.ca, token=access.token, name=TYPHA, netns=node.netns
             ) as client:
                 lists = {resource: await client.list(resource) for resource in FEDERATED}
-                pods.replace(name, {resource: found.items for resource, found in lists.items()})
-                has_read = True
-                words.info(f"Sending in-sync update for {who}")
+                pods.replace(name, {resource: result.items for resource, result in lists.items()})
+                has_synced = True
+                log.info(f"Sending in-sync update for {log_name}")
                 async with asyncio.TaskGroup() as watches:
-                    for resource, found in lists.items():
-                        watches.create_task(_watch(client, resource, found.resource_version, partial(pods.take, name)))
+                    for resource, result in lists.items():
+                        watches.create_task(_watch(client, resource, result.resource_version, partial(pods.take, name)))
         except* ApiError as errors:
-            words.info(f"Sending connection failed update for {who} error={_first(errors)}")
-            if not has_read:
+            log.info(f"Sending connection failed update for {log_name} error={_first(errors)}")
+            if not has_synced:
                 pods.forget(name)
         await asyncio.sleep(RETRY_S)
 
 
 async def _watch(
-    client: ApiClient, resource: Resource, version: str, take: Callable[[Resource, ChangeKind, KubeObject], None]
+    client: ApiClient, resource: Resource, version: str, on_event: Callable[[Resource, ChangeKind, KubeObject], None]
 ) -> None:
-    """Follow a list for as long as the server lets it be watched. Raises ApiError when it no longer does."""
+    """Watch a resource from `version`, resuming until a request raises ApiError."""
     while True:
         async for change in client.watch(resource, version):
             if isinstance(change, Bookmark):
                 version = change.resource_version
             else:
                 version = change.object["metadata"]["resourceVersion"]
-                take(resource, change.kind, change.object)
+                on_event(resource, change.kind, change.object)
 
 
 def _first(errors: BaseExceptionGroup[ApiError]) -> ApiError:
@@ -240,7 +227,7 @@ def _first(errors: BaseExceptionGroup[ApiError]) -> ApiError:
 
 
 class _Log:
-    """Typha's log file, a line at a time."""
+    """Writes lines in Typha's log format."""
 
     def __init__(self, file: TextIO) -> None:
         self._file = file
@@ -255,8 +242,8 @@ class _Log:
         self._file.close()
 
     def _write(self, level: str, text: str) -> None:
-        moment = datetime.now(UTC).strftime("%Y-%m-%d %H:%M:%S.%f")[:-3]
-        self._file.write(f"{moment} [{level}][1] remotecluster: {text}\n")
+        timestamp = datetime.now(UTC).strftime("%Y-%m-%d %H:%M:%S.%f")[:-3]
+        self._file.write(f"{timestamp} [{level}][1] remotecluster: {text}\n")
         self._file.flush()
 
 

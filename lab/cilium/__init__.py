@@ -1,1 +1,1 @@
-"""The parts of a lab that play Cilium Cluster Mesh."""
+"""Simulate Cilium Cluster Mesh: agents, operator, CNI plugin, clustermesh-apiserver and `cilium-dbg`."""

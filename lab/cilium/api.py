@@ -1,7 +1,7 @@
-"""The agent's socket: where `cilium-dbg` asks, one question to a connection.
+"""Serve `cilium-dbg` requests on the agent's Unix socket, one per connection.
 
-A question is a line of JSON, {"argv": ["cilium-dbg", "status", "-o", "json"]}; the answer is one, too:
-{"code": 0, "out": "...", "err": ""}, which the program prints and exits with.
+A request is one line of JSON, {"argv": ["cilium-dbg", "status", "-o", "json"]}, and so is the reply:
+{"code": 0, "out": "...", "err": ""}.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from pathlib import Path
 log = logging.getLogger(__name__)
 
 SOCKET = "var/run/cilium/cilium.sock"
-"""Where it is below a node's tree."""
+"""Relative to the node's host tree."""
 
 _LONGEST_QUESTION = 1 << 20
 
 
 @dataclass(frozen=True)
 class Question:
-    """What the program was called with, and by which process."""
+    """The client's command line and process ID."""
 
     argv: tuple[str, ...]
     pid: int
@@ -34,7 +34,7 @@ class Question:
 
 @dataclass(frozen=True)
 class Reply:
-    """What the program prints, and its exit code."""
+    """The client's stdout, stderr and exit code."""
 
     out: str = ""
     err: str = ""
@@ -42,28 +42,28 @@ class Reply:
 
 
 def failure(text: str, code: int = 1) -> Reply:
-    """A reply of an error alone."""
+    """Return a reply that only prints an error."""
     return Reply(err=text.rstrip("\n") + "\n", code=code)
 
 
 async def serve(path: Path, answer: Callable[[Question], Awaitable[Reply]]) -> None:
-    """Answer at that socket until cancelled, and leave none behind: no agent, no socket."""
+    """Serve until cancelled, then remove the socket."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.unlink(missing_ok=True)
 
-    async def one(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def handle_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with suppress(OSError, ValueError):
             argv = _argv(await reader.readline())
             try:
                 reply = await answer(Question(argv, _peer(writer)))
-            except Exception:  # a bug in one answer must not cost the others theirs
-                log.exception("no answer to %s", argv)
-                reply = failure("Error: the agent failed to answer")
+            except Exception:  # a bug in one command must not stop the server
+                log.exception("command %s failed", argv)
+                reply = failure("Error: internal agent error")
             writer.write(json.dumps(asdict(reply)).encode() + b"\n")
             await writer.drain()
         writer.close()
 
-    server = await asyncio.start_unix_server(one, path, limit=_LONGEST_QUESTION)
+    server = await asyncio.start_unix_server(handle_connection, path, limit=_LONGEST_QUESTION)
     path.chmod(0o600)
     try:
         async with server:
@@ -78,6 +78,6 @@ def _argv(line: bytes) -> tuple[str, ...]:
 
 
 def _peer(writer: asyncio.StreamWriter) -> int:
-    end: socket.socket = writer.get_extra_info("socket")
-    pid, _, _ = struct.unpack("3i", end.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i")))
+    sock: socket.socket = writer.get_extra_info("socket")
+    pid, _, _ = struct.unpack("3i", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i")))
     return int(pid)

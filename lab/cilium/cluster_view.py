@@ -1,4 +1,4 @@
-"""What an agent knows, put together from its cluster's objects and from what it has learnt of the other clusters."""
+"""Merge local resources and remote cluster caches into an agent's ipcache, identity list and service list."""
 
 from __future__ import annotations
 
@@ -35,28 +35,22 @@ def ipcache(
     *,
     pod_cidrs: bool,
 ) -> tuple[IpcacheEntry, ...]:
-    """Every address that is known, with its identity and the tunnel that the kernel has in front of it.
+    """Return every known address with its security identity and tunnel endpoint, sorted by prefix.
 
-    Args:
-        watch: the own cluster's objects.
-        cluster: who the own cluster is.
-        nodes: all nodes that are known.
-        remotes: the other clusters.
-        tunnels: the tunnel map as the kernel has it.
-        pod_cidrs: whether the blocks of other nodes are entries, too.
+    `tunnels` is the kernel's tunnel map. With `pod_cidrs`, the pod CIDRs of other nodes are included.
     """
-    ends = {entry.prefix: entry.endpoint for entry in tunnels}
-    lengths = sorted({prefix.prefixlen for prefix in ends}, reverse=True)
-    found = {_EVERYWHERE: IpcacheEntry(_EVERYWHERE, WORLD)}
+    tunnel_map = {entry.prefix: entry.endpoint for entry in tunnels}
+    lengths = sorted({prefix.prefixlen for prefix in tunnel_map}, reverse=True)
+    entries = {_EVERYWHERE: IpcacheEntry(_EVERYWHERE, WORLD)}
     if pod_cidrs:
-        found |= {prefix: IpcacheEntry(prefix, WORLD, end) for prefix, end in ends.items()}
+        entries |= {prefix: IpcacheEntry(prefix, WORLD, node_ip) for prefix, node_ip in tunnel_map.items()}
 
     def add(address: IPv4Address, identity: int, cluster_id: int) -> None:
-        # From numbers: given an address, `ipaddress` prints it and parses that.
-        outer = (IPv4Network((int(address), length), strict=False) for length in lengths)
-        through = next((ends[prefix] for prefix in outer if prefix in ends), None)
+        # Pass integers: `ipaddress` would format an address object and parse it again.
+        supernets = (IPv4Network((int(address), length), strict=False) for length in lengths)
+        tunnel = next((tunnel_map[prefix] for prefix in supernets if prefix in tunnel_map), None)
         prefix = IPv4Network(int(address))
-        found[prefix] = IpcacheEntry(prefix, identity, through, cluster_id != cluster.number)
+        entries[prefix] = IpcacheEntry(prefix, identity, tunnel, cluster_id != cluster.number)
 
     for node in nodes:
         role = HOST if node.source is NodeSource.LOCAL else REMOTE_NODE
@@ -69,25 +63,25 @@ def ipcache(
         if endpoint := keys.endpoint_of_object(obj):
             add(endpoint.address, endpoint.identity, cluster.number)
     for remote in remotes:
-        number = remote.state.config.cluster_id if remote.state.config else 0
+        remote_id = remote.state.config.cluster_id if remote.state.config else 0
         for endpoint in remote.knowledge.endpoints.values():
-            add(endpoint.address, endpoint.identity, number)
-    return tuple(found[prefix] for prefix in sorted(found))
+            add(endpoint.address, endpoint.identity, remote_id)
+    return tuple(entries[prefix] for prefix in sorted(entries))
 
 
 def identities(watch: ClusterWatch, remotes: Collection[RemoteCluster]) -> tuple[IdentityEntry, ...]:
-    """The reserved identities, the own cluster's and the others'."""
-    found = dict(RESERVED_LABELS)
+    """Return the reserved, local and remote identities, sorted by ID."""
+    labels = dict(RESERVED_LABELS)
     for obj in watch.identities:
-        found[int(obj["metadata"]["name"])] = keys.labels_of_identity(obj)
+        labels[int(obj["metadata"]["name"])] = keys.labels_of_identity(obj)
     for remote in remotes:
-        found |= dict(remote.knowledge.identities.values())
-    return tuple(IdentityEntry(number, found[number]) for number in sorted(found))
+        labels |= dict(remote.knowledge.identities.values())
+    return tuple(IdentityEntry(identity, labels[identity]) for identity in sorted(labels))
 
 
 def services(watch: ClusterWatch, cluster: str, remotes: Collection[RemoteCluster]) -> tuple[ServiceEntry, ...]:
-    """The own cluster's services; a global one has the backends that the other clusters share, too."""
-    found: list[ServiceEntry] = []
+    """Return one entry per local Service port. A global service also has the backends that remote clusters share."""
+    entries: list[ServiceEntry] = []
     for obj in sorted(watch.services, key=lambda obj: (obj["metadata"]["namespace"], obj["metadata"]["name"])):
         spec, meta = obj["spec"], obj["metadata"]
         address = spec.get("clusterIP")
@@ -103,24 +97,24 @@ def services(watch: ClusterWatch, cluster: str, remotes: Collection[RemoteCluste
                 for backend in service.backends
             )
         for port in spec.get("ports") or ():
-            meant = port.get("name") or "", port.get("protocol") or "TCP"
-            found.append(
+            port_key = port.get("name") or "", port.get("protocol") or "TCP"
+            entries.append(
                 ServiceEntry(
-                    id=len(found) + 1,
+                    id=len(entries) + 1,
                     namespace=meta["namespace"],
                     name=meta["name"],
                     kind=spec.get("type") or "ClusterIP",
                     address=IPv4Address(address),
                     port=int(port["port"]),
-                    protocol=meant[1],
-                    backends=tuple(each for each in backends if (each.name, each.protocol) == meant),
+                    protocol=port_key[1],
+                    backends=tuple(item for item in backends if (item.name, item.protocol) == port_key),
                     shared=shared,
                 )
             )
-    return tuple(found)
+    return tuple(entries)
 
 
 def shared_services(remotes: Iterable[RemoteCluster]) -> Iterator[keys.StoredService]:
-    """The services whose backends the other clusters share."""
+    """Yield the services whose backends remote clusters share."""
     for remote in remotes:
         yield from (service for service in remote.knowledge.services.values() if service.shared)

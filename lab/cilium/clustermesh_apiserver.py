@@ -1,4 +1,4 @@
-"""The clustermesh API server: keeps a cluster's store filled with what other clusters may know of it."""
+"""Simulate clustermesh-apiserver: export a cluster's nodes, endpoints, identities and services to its etcd kvstore."""
 
 from __future__ import annotations
 
@@ -43,58 +43,52 @@ ETCD_COMMAND = (
     "--initial-cluster=clustermesh-apiserver=http://127.0.0.1:2380",
     "--initial-cluster-token=clustermesh-apiserver",
     "--enable-grpc-gateway=false",
-    # Alone as it is, it wins its election as soon as it holds it.
+    # A single member wins its first election, so short timeouts only speed up start-up.
     "--heartbeat-interval=10",
     "--election-timeout=50",
     "--unsafe-no-fsync",
     "--log-level=warn",
 )
-"""What the container "etcd" runs. Durability is not wanted: a new pod is filled from nothing."""
+"""The command of the "etcd" container. It needs no durability, since a new pod is populated from scratch."""
 
 
 async def initialise(client: EtcdClient, cluster: str) -> None:
-    """Make the store's users, unless that was done before, and let nobody in who is none of them.
+    """Create the etcd users and roles and enable authentication. Idempotent; raises EtcdError.
 
-    Users have no passwords: who one is, the common name of one's certificate says.
-
-    Raises:
-        EtcdError: the store could not be asked, or refused.
+    Users have no password. They are identified by the common name of their client certificate.
     """
-    everything = [("\0", b"\0")]
+    all_keys = [("\0", b"\0")]
     readable = [(prefix, prefix_end(prefix)) for prefix in remote_prefixes(cluster)]
     try:
         await _unless_there(client.add_role("root", Permission.READ_WRITE, []))
     except PermissionDeniedError:
-        return  # nobody is refused before the last of these steps: it has been done
+        return  # authentication is enabled last, so initialization is complete
     await _unless_there(client.add_user("root", ["root"]))
-    await _unless_there(client.add_role("admin", Permission.READ_WRITE, everything))
+    await _unless_there(client.add_role("admin", Permission.READ_WRITE, all_keys))
     await _unless_there(client.add_user(names.admin_user(cluster), ["admin"]))
     await _unless_there(client.add_role("remote", Permission.READ, readable))
     await _unless_there(client.add_user(names.REMOTE_USER, ["remote"]))
     await client.enable_authentication()
 
 
-async def _unless_there(addition: Awaitable[None]) -> None:
+async def _unless_there(request: Awaitable[None]) -> None:
     try:
-        await addition
+        await request
     except RefusedError as error:
-        if "already exists" not in str(error):  # an attempt that was cut short has left it
+        if "already exists" not in str(error):  # left by an interrupted attempt
             raise
 
 
 def remote_prefixes(cluster: str) -> tuple[str, ...]:
-    """What other clusters may read: the cluster's state, and its word that it is there, alive and complete."""
+    """Return the key prefixes that remote clusters may read: heartbeat, state, cluster config and sync canaries."""
     return keys.HEARTBEAT, keys.STATE, keys.config_key(cluster), keys.synced_prefix(cluster)
 
 
 async def take_over(client: EtcdClient) -> tuple[int, Mapping[str, bytes | None]]:
-    """The lease to write under, and what the store holds: whoever filled it before may be gone, and the store not.
+    """Return the lease to write with and the current keys of a kvstore that may be populated. Raises EtcdError.
 
-    The lease of what is there is kept, as long as it lives. What hangs on another one would end with that, since nobody
-    renews it: its value is None, so that it is written again.
-
-    Raises:
-        EtcdError: the store could not be asked, or refused.
+    The live lease with the most keys is reused. Keys on any other lease would expire with it, so they map to None,
+    which makes the caller rewrite them.
     """
     rows = (await client.get_prefix("cilium/")).items
     for lease, _ in Counter(row.lease for row in rows if row.lease).most_common():
@@ -106,36 +100,31 @@ async def take_over(client: EtcdClient) -> tuple[int, Mapping[str, bytes | None]
 
 
 def contents(cluster: str, config: keys.StoredConfig, watch: ClusterWatch) -> dict[str, bytes]:
-    """Every key of the cluster's state, with its value, as the cluster's objects have it now."""
-    found: dict[str, bytes] = {}
+    """Return the keys and values under cilium/state/ for the cluster's current resources."""
+    state: dict[str, bytes] = {}
     hidden = keys.hidden_namespaces(watch.namespaces)
     for obj in watch.nodes:
         if node := keys.node_of_object(obj, cluster, config.cluster_id):
-            found[keys.node_key(node)] = keys.node_value(node)
+            state[keys.node_key(node)] = keys.node_value(node)
     for obj in watch.endpoints:
         endpoint = keys.endpoint_of_object(obj)
         if endpoint and endpoint.namespace not in hidden:
-            found[keys.endpoint_key(endpoint.address)] = keys.endpoint_value(endpoint)
+            state[keys.endpoint_key(endpoint.address)] = keys.endpoint_value(endpoint)
     for obj in watch.identities:
-        number, labels = int(obj["metadata"]["name"]), keys.labels_of_identity(obj)
+        identity, labels = int(obj["metadata"]["name"]), keys.labels_of_identity(obj)
         if hidden.isdisjoint(value for _, key, value in map(split_label, labels) if key == NAMESPACE_KEY):
-            found[keys.identity_key(number)] = keys.identity_value(labels)
+            state[keys.identity_key(identity)] = keys.identity_value(labels)
     for obj in watch.services:
         if keys.is_global(obj) and obj["metadata"]["namespace"] not in hidden:
             namespace, name = obj["metadata"]["namespace"], obj["metadata"]["name"]
             backends = keys.backends_of(watch.slices, namespace, name, cluster)
             service = keys.StoredService(cluster, config.cluster_id, namespace, name, backends, keys.is_shared(obj))
-            found[keys.service_key(service)] = keys.service_value(service)
-    return found
+            state[keys.service_key(service)] = keys.service_value(service)
+    return state
 
 
 class ClusterStore:
-    """Keeps one cluster's store filled, for as long as there is a pod that it runs in.
-
-    Args:
-        region: the region's name.
-        watch: the cluster's objects.
-    """
+    """Keeps a cluster's kvstore in sync while its clustermesh-apiserver pod exists."""
 
     def __init__(self, region: str, watch: ClusterWatch) -> None:
         self._region = region
@@ -162,42 +151,42 @@ class ClusterStore:
                     backoff.reset()
                     await self._fill(client, pod)
             except EtcdError as error:
-                log.debug("%s: the store is not filled: %s", self._region, error)
+                log.debug("%s: kvstore sync failed: %s", self._region, error)
                 await backoff.wait()
 
     async def _fill(self, client: EtcdClient, pod: KubeObject) -> None:
-        """Fill the store and keep it current, until its pod is another or the connection is lost."""
+        """Populate and update the kvstore until its pod is replaced or the connection is lost."""
         settings = (self._watch.config_maps.get(CONFIG, NAMESPACE) or {}).get("data") or {}
         cluster = settings.get("cluster-name", "default")
         capacity = int(settings.get("max-connected-clusters", 255))
         config = keys.StoredConfig(int(settings.get("cluster-id", 0)), True, capacity)
         await initialise(client, cluster)
-        lease, held = await take_over(client)
-        words = {keys.config_key(cluster): keys.config_value(config), keys.HAS_CONFIG: b"true"}
+        lease, current = await take_over(client)
+        config_keys = {keys.config_key(cluster): keys.config_value(config), keys.HAS_CONFIG: b"true"}
         now = _now()
-        complete = {keys.synced_key(cluster, kind): now for kind in keys.LISTS}
-        beat = 0.0
+        canaries = {keys.synced_key(cluster, kind): now for kind in keys.LISTS}
+        last_heartbeat = 0.0
         while client.connected and self._pod_uid() == pod["metadata"]["uid"]:
-            if time.monotonic() - beat >= HEARTBEAT_S:
-                beat = time.monotonic()
+            if time.monotonic() - last_heartbeat >= HEARTBEAT_S:
+                last_heartbeat = time.monotonic()
                 await client.put(keys.HEARTBEAT, _now(), lease)
                 await client.keep_alive(lease)
             self._changed.clear()
-            wanted = words | contents(cluster, config, self._watch)
-            puts = [(key, value) for key, value in wanted.items() if held.get(key) != value]
-            outdated = held.keys() - wanted.keys() - complete.keys() - {keys.HEARTBEAT}
+            desired = config_keys | contents(cluster, config, self._watch)
+            puts = [(key, value) for key, value in desired.items() if current.get(key) != value]
+            outdated = current.keys() - desired.keys() - canaries.keys() - {keys.HEARTBEAT}
             await client.write(puts, sorted(outdated), lease)
-            if any(held.get(key) is None for key in complete):
-                await client.write(list(complete.items()), lease=lease)
-                log.info("%s: the store is filled with %d keys", self._region, len(wanted))
-            held = wanted | complete
-            await self._news(HEARTBEAT_S - (time.monotonic() - beat))
+            if any(current.get(key) is None for key in canaries):
+                await client.write(list(canaries.items()), lease=lease)
+                log.info("%s: kvstore synced with %d keys", self._region, len(desired))
+            current = desired | canaries
+            await self._news(HEARTBEAT_S - (time.monotonic() - last_heartbeat))
 
-    async def _news(self, within_s: float) -> None:
+    async def _news(self, timeout_s: float) -> None:
         try:
-            async with asyncio.timeout(within_s):
+            async with asyncio.timeout(timeout_s):
                 await self._changed.wait()
-                await asyncio.sleep(SETTLE_S)  # what belongs together comes together
+                await asyncio.sleep(SETTLE_S)
         except TimeoutError:
             pass
 
@@ -206,7 +195,7 @@ class ClusterStore:
             self._changed.set()
 
     def _pod(self) -> KubeObject | None:
-        """The pod that the store runs in: the one that has an address and is not about to go."""
+        """Return the newest clustermesh-apiserver pod that has an IP and is not terminating."""
         pods = [pod for pod in self._watch.pods if _is_store(pod) and (pod.get("status") or {}).get("podIP")]
         return max(pods, key=lambda pod: pod["metadata"]["creationTimestamp"], default=None)
 
@@ -215,7 +204,7 @@ class ClusterStore:
         return str(pod["metadata"]["uid"]) if pod else None
 
     def _target(self, pod: KubeObject) -> Target:
-        """From the container beside it, by the loopback device of the pod."""
+        """Return etcd's address as the apiserver container sees it: the pod's loopback."""
         meta = pod["metadata"]
         namespace = f"{self._region}.{meta['namespace']}.{meta['name']}"
         return Target(namespace, str(LOOPBACK), (LOOPBACK,), PORT)

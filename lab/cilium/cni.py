@@ -1,4 +1,4 @@
-"""Cilium's CNI plugin: an address from the node's pod CIDR, and a veth pair wired as Cilium wires it."""
+"""Simulate Cilium's CNI plugin: assign a pod IP from the node's pod CIDR and create the veth pair."""
 
 from __future__ import annotations
 
@@ -14,48 +14,44 @@ from lab.kube.client import KubeObject, Reflector
 from lab.runtime import kernel
 
 ADDRESS_ANNOTATION = "lab.meshproof/address"
-"""A pod that bears it gets this address, whatever its node's pod CIDR: the lab's way to a pod outside the plan."""
+"""Lab-only annotation that forces a pod's IP, even outside the node's pod CIDR, for fault injection."""
 
 POD_DEVICE = "eth0"
 _RESERVED = 3
-"""The first addresses of a pod CIDR: the network's, the node's own, and that of its health endpoint."""
+"""The first addresses of a pod CIDR are the network address, the router IP and the health endpoint."""
 
 
 class NoAddressError(Exception):
-    """There is no address for a pod; the text says why."""
+    """The node has no pod CIDR, or it is exhausted."""
 
 
 @dataclass(frozen=True)
 class NodeAddressing:
-    """What a node's pods are addressed with: its pod CIDR, and its own address as their gateway."""
+    """A node's pod CIDR and its router IP (CiliumInternalIP), which is the pods' gateway."""
 
     pod_cidr: IPv4Network
     router: IPv4Address
 
 
 def node_addressing(cilium_node: KubeObject) -> NodeAddressing | None:
-    """What the operator has given a node; None as long as it has given nothing.
-
-    Raises:
-        ValueError: the object does not hold addresses.
-    """
+    """Parse a CiliumNode, or return None until it has a pod CIDR. Raises ValueError for a malformed address."""
     spec = cilium_node.get("spec") or {}
     cidrs = (spec.get("ipam") or {}).get("podCIDRs") or ()
-    routers = [each["ip"] for each in spec.get("addresses") or () if each.get("type") == "CiliumInternalIP"]
+    routers = [entry["ip"] for entry in spec.get("addresses") or () if entry.get("type") == "CiliumInternalIP"]
     if not cidrs or not routers:
         return None
     return NodeAddressing(IPv4Network(cidrs[0]), IPv4Address(routers[0]))
 
 
 class CiliumPodNetwork:
-    """The pod network of one cluster; the kubelets call it.
+    """The CNI plugin of one cluster, called by its kubelets.
 
     Args:
-        nodes: each node's network namespace, by the node's name.
-        cilium_nodes: reflector of CiliumNodes.
-        mtu: tells the MTU of devices on a node, by its name.
-        admit: returns once policy is in place for a pod that is to have that address.
-        fabric_ready: set once the nodes' namespaces are there.
+        nodes: network namespace by node name.
+        cilium_nodes: the CiliumNode reflector.
+        mtu: returns the device MTU for a node name.
+        admit: waits until a new pod's policy is programmed.
+        fabric_ready: set once the nodes' network namespaces exist.
     """
 
     def __init__(
@@ -75,17 +71,17 @@ class CiliumPodNetwork:
         self._freed: list[IPv4Address] = []
 
     async def attach(self, pod: KubeObject, netns: str) -> IPv4Address:
-        """Connect the pod's namespace to the node and return the pod's address.
+        """Connect the pod's network namespace to its node and return the pod IP.
 
         Raises:
-            NoAddressError: the node has no pod CIDR yet, or no address of it is free.
-            KernelError: the kernel refused a device, an address or a route.
+            NoAddressError: the node has no pod CIDR yet, or it is exhausted.
+            KernelError: a device, address or route could not be created.
         """
         await self._fabric_ready.wait()
         await self._cilium_nodes.synced.wait()
         node = pod["spec"]["nodeName"]
-        known = self._cilium_nodes.get(node)
-        addressing = node_addressing(known) if known is not None else None
+        cilium_node = self._cilium_nodes.get(node)
+        addressing = node_addressing(cilium_node) if cilium_node is not None else None
         if addressing is None:
             raise NoAddressError(f"{node} has no pod CIDR: see status.ipam.operator-status of its CiliumNode")
         address = self._assign(pod, addressing.pod_cidr)
@@ -95,7 +91,7 @@ class CiliumPodNetwork:
         return address
 
     async def detach(self, pod: KubeObject, netns: str) -> None:
-        """Remove the pod's device, its route with it, and give its address back."""
+        """Delete the pod's veth pair, which removes its route, and release its IP."""
         node = pod["spec"]["nodeName"]
         await asyncio.to_thread(kernel.forget, "ip", self._nodes[node], [f"link del {device_name(pod)}"])
         if (address := self._held.pop(pod["metadata"]["uid"], None)) is not None:
@@ -103,17 +99,17 @@ class CiliumPodNetwork:
 
     def _assign(self, pod: KubeObject, pod_cidr: IPv4Network) -> IPv4Address:
         metadata = pod["metadata"]
-        taken = {address for uid, address in self._held.items() if uid != metadata["uid"]}
-        asked_for = (metadata.get("annotations") or {}).get(ADDRESS_ANNOTATION)
-        if asked_for:
-            address = IPv4Address(asked_for)
+        in_use = {address for uid, address in self._held.items() if uid != metadata["uid"]}
+        requested = (metadata.get("annotations") or {}).get(ADDRESS_ANNOTATION)
+        if requested:
+            address = IPv4Address(requested)
         else:
-            # The address that was given back last comes first, so that a test can have it again.
+            # Prefer the most recently released IP, so that tests can provoke IP reuse.
             freed = (address for address in reversed(self._freed) if address in pod_cidr)
-            others = (pod_cidr[number] for number in range(_RESERVED, pod_cidr.num_addresses - 1))
-            free = next((address for address in chain(freed, others) if address not in taken), None)
+            hosts = (pod_cidr[offset] for offset in range(_RESERVED, pod_cidr.num_addresses - 1))
+            free = next((address for address in chain(freed, hosts) if address not in in_use), None)
             if free is None:
-                raise NoAddressError(f"no address of {pod_cidr}, the pod CIDR of {pod['spec']['nodeName']}, is free")
+                raise NoAddressError(f"pod CIDR {pod_cidr} of node {pod['spec']['nodeName']} is exhausted")
             address = free
         self._freed = [freed for freed in self._freed if freed != address]
         self._held[metadata["uid"]] = address
@@ -121,23 +117,23 @@ class CiliumPodNetwork:
 
 
 def device_name(pod: KubeObject) -> str:
-    """The host's end of the pod's veth pair: "lxc" and twelve digits made from what identifies the pod's sandbox."""
+    """Return the host-side veth name: "lxc" and 12 hex digits hashed from the pod's UID."""
     return f"lxc{sha256(pod['metadata']['uid'].encode()).hexdigest()[:12]}"
 
 
 @dataclass(frozen=True)
 class Link:
-    """The link of a pod: the name of the host's end, and the MTU of both."""
+    """The host-side name and the MTU of a pod's veth pair."""
 
     device: str
     mtu: int
 
 
 def wire(node_netns: str, pod_netns: str, link: Link, address: IPv4Address, router: IPv4Address) -> None:
-    """Make the veth pair, the pod's routes by way of the node's own address, and the node's entry for the pod.
+    """Create the veth pair, the pod's routes through the router IP, and the entry in the node's endpoint table.
 
     Raises:
-        KernelError: the kernel refused a step.
+        KernelError: an `ip` command failed.
     """
     device = link.device
     pair = f"link add {device} mtu {link.mtu} type veth peer name {POD_DEVICE}"

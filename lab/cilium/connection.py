@@ -1,4 +1,4 @@
-"""The connection to a store: HTTP/2 over TLS, from a given network namespace, and what can be wrong with it."""
+"""Open a gRPC channel to etcd over mTLS from a given network namespace, and classify connection errors."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from lab.runtime import netns
 
 CONNECT_S = 2.0
 HANDSHAKE_S = 10.0
-"""Longer than a connection, which is the kernel's work: a handshake is a busy machine's."""
+"""Longer than the connect timeout, because a TLS handshake runs in user space and slows down under load."""
 
 _TCP_OPTIONS = (
     (socket.TCP_NODELAY, 1),
@@ -29,36 +29,36 @@ _TCP_OPTIONS = (
     (socket.TCP_KEEPCNT, 3),
     (socket.TCP_USER_TIMEOUT, 5000),
 )
-"""The kernel notices a peer that does not answer within 5 s, which costs no process anything."""
+"""TCP keepalives detect a dead peer within 5 s without waking a process."""
 
 
 class EtcdError(Exception):
-    """The store could not be asked, or refused; the text is a sentence."""
+    """An etcd connection or request failed."""
 
 
 class UnreachableError(EtcdError):
-    """There is no connection: nobody listens, packets are lost, or the connection broke."""
+    """The connection was refused, timed out or was lost."""
 
 
 class BadCertificateError(EtcdError):
-    """One side did not accept the other's certificate."""
+    """A certificate could not be loaded, or was rejected by the client or the server."""
 
 
 class PermissionDeniedError(EtcdError):
-    """The store knows who asks, and does not allow it."""
+    """The etcd user is not authorized for the request."""
 
 
 class RefusedError(EtcdError):
-    """The store answered with another error."""
+    """Any other error response, or a cluster configuration that the agent rejects."""
 
 
 class CompactedError(RefusedError):
-    """The revision to watch from is no longer remembered: read everything again."""
+    """The start revision of a watch was compacted, so the caller must list again."""
 
 
 @dataclass(frozen=True)
 class Tls:
-    """Who to trust and who to be: PEM contents. Without a certificate none is shown."""
+    """A CA bundle and an optional client certificate and key, all as PEM."""
 
     ca: bytes
     certificate: bytes = b""
@@ -68,22 +68,22 @@ class Tls:
         return "Tls(...)"
 
     def context(self) -> ssl.SSLContext:
-        """A context that verifies the other side's certificate and host name.
+        """Return a context that verifies the server's certificate and host name.
 
         Raises:
-            BadCertificateError: a content is no certificate or key, or they do not belong together.
+            BadCertificateError: the PEM data is invalid, or the key does not match the certificate.
         """
         return _context(self)
 
 
 @dataclass(frozen=True)
 class Target:
-    """Where a store is.
+    """An etcd endpoint.
 
     Attributes:
-        namespace: the network namespace to connect from, None for the caller's own.
-        host: the name that the store's certificate must be valid for.
-        addresses: what the name stands for, in the order in which they are tried.
+        namespace: the network namespace to connect from, or None for the current one.
+        host: the name to verify against the server certificate's SANs.
+        addresses: the IPs of `host`, tried in order.
     """
 
     namespace: str | None
@@ -97,25 +97,25 @@ class Target:
 
 @lru_cache(maxsize=32)
 def _context(tls: Tls) -> ssl.SSLContext:
-    """Making one takes longer than a handshake, and all agents of a cluster need the same."""
+    """Build an SSL context. Cached, because this takes longer than a handshake and a cluster's agents share it."""
     try:
         context = ssl.create_default_context(cadata=tls.ca.decode(errors="replace"))
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.set_alpn_protocols(["h2"])
         if tls.certificate or tls.key:
-            # The library reads files only; one in memory, of this process alone, keeps the key off every disk.
+            # The ssl module loads keys only from files. A memfd keeps the key off the disk.
             descriptor = os.memfd_create("client", os.MFD_CLOEXEC)
             with os.fdopen(descriptor, "wb") as file:
                 file.write(tls.certificate + b"\n" + tls.key)
                 file.flush()
                 context.load_cert_chain(f"/proc/self/fd/{descriptor}")
     except (ssl.SSLError, ValueError) as error:
-        raise BadCertificateError(f"the client's own certificates cannot be used: {_tls_reason(error)}") from error
+        raise BadCertificateError(f"cannot load the client certificates: {_tls_reason(error)}") from error
     return context
 
 
 class _Protocol(H2Protocol):
-    """HTTP/2 that remembers when it was first spoken to, and why its connection was lost."""
+    """An HTTP/2 protocol that records the arrival of the server preface and the cause of a connection loss."""
 
     ended = False
     reason: BaseException | None = None
@@ -134,13 +134,13 @@ class _Protocol(H2Protocol):
         super().connection_lost(exc)
 
     async def greeting(self) -> None:
-        """Wait until the other side has spoken.
+        """Wait for the server's first bytes.
 
-        TLS 1.3 is done for the client before the server has looked at its certificate. Whoever writes at once may find
-        the connection broken, and never read why.
+        In TLS 1.3 the client completes the handshake before the server has verified the client certificate. A client
+        that writes immediately may get a connection reset and never read the alert.
 
         Raises:
-            ssl.SSLError: the server refuses the client's certificate.
+            ssl.SSLError: the server rejected the client certificate.
         """
         await self._greeted.wait()
         if isinstance(self.reason, ssl.SSLError):
@@ -148,7 +148,7 @@ class _Protocol(H2Protocol):
 
 
 class StoreChannel(Channel):
-    """A channel over a socket of a network namespace, which is opened once."""
+    """A gRPC channel that connects from a network namespace and never reconnects."""
 
     def __init__(self, target: Target, context: ssl.SSLContext) -> None:
         super().__init__(target.host, target.port, ssl=context, config=Configuration())
@@ -160,30 +160,30 @@ class StoreChannel(Channel):
 
     @property
     def standing(self) -> bool:
-        """The connection was made and has not ended."""
+        """Whether the connection is established."""
         return self._opened is not None and not self._opened.ended
 
     @property
     def tls_version(self) -> str:
-        """The version of TLS that was agreed upon, "" before that."""
+        """The negotiated TLS version, or "" before the handshake."""
         tls = self._transport.get_extra_info("ssl_object") if self._transport else None
         return str(tls.version()) if tls else ""
 
     def loss(self) -> EtcdError | None:
-        """What ended the connection, or None while it stands."""
+        """Return the error that closed the connection, or None if it has not closed."""
         if self._opened is None or not self._opened.ended:
             return None
         if isinstance(self._opened.reason, ssl.SSLError):
-            why = _tls_reason(self._opened.reason)
-            return BadCertificateError(f"the store at {self._target} refused the connection: {why}")
-        return UnreachableError(f"the connection to the store at {self._target} was lost")
+            reason = _tls_reason(self._opened.reason)
+            return BadCertificateError(f"etcd at {self._target} refused the connection: {reason}")
+        return UnreachableError(f"the connection to etcd at {self._target} was lost")
 
     async def open(self) -> None:
-        """Connect to the first of the target's addresses that answers.
+        """Connect to the first of the target's addresses that responds.
 
         Raises:
-            UnreachableError: none does.
-            BadCertificateError: one does, and one side does not accept the other's certificate.
+            UnreachableError: no address accepts the connection.
+            BadCertificateError: the client or the server rejected the other's certificate.
         """
         await self.__connect__()
 
@@ -198,11 +198,11 @@ class StoreChannel(Channel):
             try:
                 return await self._connect_to(address)
             except ssl.SSLError as error:
-                failure = BadCertificateError(f"TLS with the store at {self._target}: {_tls_reason(error)}")
+                failure = BadCertificateError(f"TLS error with etcd at {self._target}: {_tls_reason(error)}")
             except TimeoutError:
                 failure = UnreachableError(f"dial tcp {address}:{self._target.port}: i/o timeout")
             except ConnectionRefusedError:
-                # The node is there and forwards to nobody: the others have it from the same Service.
+                # The NodePort has no backend, so the other nodes would refuse the connection too.
                 raise UnreachableError(f"dial tcp {address}:{self._target.port}: connect: connection refused") from None
             except OSError as error:
                 reason = os.strerror(error.errno).lower() if error.errno else str(error)
@@ -211,21 +211,21 @@ class StoreChannel(Channel):
 
     async def _connect_to(self, address: IPv4Address) -> H2Protocol:
         loop = asyncio.get_running_loop()
-        end = self._socket()
+        sock = self._socket()
         try:
-            end.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             for option, value in _TCP_OPTIONS:
-                end.setsockopt(socket.IPPROTO_TCP, option, value)
-            await asyncio.wait_for(loop.sock_connect(end, (str(address), self._target.port)), CONNECT_S)
+                sock.setsockopt(socket.IPPROTO_TCP, option, value)
+            await asyncio.wait_for(loop.sock_connect(sock, (str(address), self._target.port)), CONNECT_S)
             transport, protocol = await loop.create_connection(
                 self._protocol_factory,
-                sock=end,
+                sock=sock,
                 ssl=self._context,
                 server_hostname=self._target.host,
                 ssl_handshake_timeout=HANDSHAKE_S,
             )
         except BaseException:
-            end.close()
+            sock.close()
             raise
         try:
             await asyncio.wait_for(protocol.greeting(), HANDSHAKE_S)

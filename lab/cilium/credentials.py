@@ -1,4 +1,4 @@
-"""What the clusters of a mesh are given to trust each other by: certificates of one authority, as Secrets."""
+"""Generate the Cluster Mesh certificates of a Cilium lab, all signed by one CA."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from lab.topology import LabTopology
 
 
 def create(folder: Path, topology: LabTopology, _pki: Mapping[str, ClusterPki]) -> dict[str, list[KubeObject]]:
-    """Draw them anew, files below that folder with mode 0600; the Secrets that they come to, by region."""
+    """Write new certificates under `folder` (mode 0600) and return their Secrets by region."""
     ports = {str(region.plan.cluster_name): region.store_port for region in topology.regions}
-    drawn = create_mesh_pki(folder, list(ports))
-    return {region.name: mesh_secrets(drawn, str(region.plan.cluster_name), ports) for region in topology.regions}
+    pki = create_mesh_pki(folder, list(ports))
+    return {region.name: mesh_secrets(pki, str(region.plan.cluster_name), ports) for region in topology.regions}

@@ -1,10 +1,8 @@
-"""A node's datapath: Cilium's devices and routes, and routing tables that play its BPF maps.
+"""Simulate Cilium's datapath on a node, with policy routing tables in place of BPF maps.
 
-In Cilium the main table only leads pod traffic to `cilium_host`, where BPF programs look up the endpoint or the tunnel.
-The lab has no BPF: two routing tables that are looked up before the main one play the two maps. What is in neither
-falls through to `cilium_host` and is lost there, as a packet is for which Cilium has no tunnel endpoint.
-
-`Datapath` brings a node's kernel to a state; `tunnel_map` reads the kernel, whoever wrote there.
+In Cilium the main table routes pod traffic to `cilium_host`, where BPF programs look up the endpoint or the tunnel.
+Here two routing tables, consulted before the main table, replace those maps. A packet that matches neither reaches
+`cilium_host` and is dropped, as in Cilium when there is no tunnel endpoint.
 """
 
 from __future__ import annotations
@@ -25,18 +23,18 @@ NET_DEVICE = "cilium_net"
 TUNNEL_DEVICE = "cilium_vxlan"
 HEADER = 50
 ROUTE_MTU = UNDERLAY_MTU - HEADER
-"""Cilium's devices have the underlay's MTU; the room for the tunnel's header is left by the routes."""
+"""Cilium's devices keep the underlay MTU; the VXLAN overhead is subtracted from the route MTU."""
 
 ENDPOINT_TABLE = 1001
-"""Plays the map `cilium_lxc`: the node's own pods, each with its device."""
+"""Simulates the `cilium_lxc` map: local pod IP to veth."""
 
 TUNNEL_TABLE = 1002
-"""Plays the map `cilium_tunnel_map`: the pod CIDR of every other node, with the node to send to."""
+"""Simulates `cilium_tunnel_map`: remote pod CIDR to node IP."""
 
 FILTER_TABLE = "ip cilium"
 POOL_SETTING = "cluster-pool-ipv4-cidr"
 MTU_SETTING = "mtu"
-"""The MTU of devices; none or 0 for that of the node's own device."""
+"""The cilium-config key for the device MTU, which defaults to the underlay MTU."""
 
 _PREFERENCES = {ENDPOINT_TABLE: 21, TUNNEL_TABLE: 22}
 _TEAR_DOWN = (
@@ -44,19 +42,18 @@ _TEAR_DOWN = (
     f"link del {TUNNEL_DEVICE}",
     *(f"rule del preference {preference}" for preference in _PREFERENCES.values()),
 )
-"""Undoes `devices`: routes go with their devices. Pods stay connected."""
+"""Reverts `setup_commands`. Routes are deleted with their devices, and the pods' veth pairs remain."""
 
 
 @dataclass(frozen=True)
 class LocalNode:
-    """What a node is told of itself.
+    """The datapath configuration of a node.
 
     Attributes:
-        address: its InternalIP, where the tunnels to it end.
-        pod_cidr: the addresses of its pods.
-        router: its CiliumInternalIP: the address of `cilium_host`, which its pods have as their gateway.
-        pools: the addresses of its cluster's pods, towards which nothing is masqueraded.
-        mtu: of its devices and its pods' devices; their routes leave room for the header.
+        address: its InternalIP, the tunnel endpoint.
+        router: its CiliumInternalIP, the address of `cilium_host` and the pods' gateway.
+        pools: the cluster's pod CIDRs, which are exempt from SNAT.
+        mtu: the MTU of Cilium's devices and the pods' veth pairs.
     """
 
     address: IPv4Address
@@ -72,11 +69,9 @@ class LocalNode:
 
 
 class Datapath:
-    """One node's kernel, and what was last put into it. Methods block: call them in a thread, one at a time.
+    """Programs the kernel of the node with InternalIP `address`.
 
-    Args:
-        netns: the node's network namespace.
-        address: its InternalIP.
+    Methods block: call them in a thread, and never concurrently.
     """
 
     def __init__(self, netns: str, address: IPv4Address) -> None:
@@ -86,15 +81,12 @@ class Datapath:
         self._tunnels: frozenset[TunnelEntry] = frozenset()
 
     def set_up(self, router: IPv4Address, pod_cidr: IPv4Network, settings: Mapping[str, str]) -> None:
-        """Make the node's devices, its own routes and its masquerade, unless they are as asked for already.
+        """Create the node's devices, local routes and SNAT rules, unless the configuration is unchanged.
 
-        Args:
-            router: the node's CiliumInternalIP.
-            pod_cidr: the addresses of its pods.
-            settings: cilium-config.
+        `router` is the node's CiliumInternalIP, and `settings` the data of cilium-config.
 
         Raises:
-            KernelError: the kernel refused; nothing is left of the attempt.
+            KernelError: a command failed; partial changes are rolled back.
         """
         pools = tuple(map(IPv4Network, settings.get(POOL_SETTING, str(pod_cidr)).split()))
         local = LocalNode(self._address, pod_cidr, router, pools, int(settings.get(MTU_SETTING) or UNDERLAY_MTU))
@@ -112,22 +104,22 @@ class Datapath:
         self._local = local
 
     def sync(self, entries: Collection[TunnelEntry]) -> None:
-        """Bring the tunnel map, its neighbours, and the routes that Cilium shows to these entries, by what differs.
+        """Incrementally update the tunnel map, neighbor entries and main table routes to match `entries`.
 
         Raises:
-            KernelError: the kernel refused; the next call tries again what is missing.
+            KernelError: a command failed; the next call retries the remaining changes.
         """
         if self._local is None:
             return
-        wanted = frozenset(entries)
-        gone, fresh = self._tunnels - wanted, wanted - self._tunnels
-        kept = {entry.prefix for entry in wanted}
-        orders = [order for entry in gone if entry.prefix not in kept for order in remove_tunnel(entry)]
-        orders += [f"neigh del {node} dev {TUNNEL_DEVICE}" for node in _ends(gone) - _ends(wanted)]
-        if orders:
-            kernel.forget("ip", self._netns, orders)
-        kernel.ip(self._netns, [order for entry in sorted(fresh) for order in add_tunnel(self._local, entry)])
-        self._tunnels = wanted
+        desired = frozenset(entries)
+        removed, added = self._tunnels - desired, desired - self._tunnels
+        prefixes = {entry.prefix for entry in desired}
+        commands = [command for entry in removed if entry.prefix not in prefixes for command in remove_tunnel(entry)]
+        commands += [f"neigh del {node} dev {TUNNEL_DEVICE}" for node in _ends(removed) - _ends(desired)]
+        if commands:
+            kernel.forget("ip", self._netns, commands)
+        kernel.ip(self._netns, [command for entry in sorted(added) for command in add_tunnel(self._local, entry)])
+        self._tunnels = desired
 
     @property
     def mtu(self) -> int:
@@ -135,22 +127,18 @@ class Datapath:
         return self._local.mtu if self._local is not None else UNDERLAY_MTU
 
     def tunnel_map(self) -> tuple[TunnelEntry, ...]:
-        """The tunnel map as the kernel has it now.
-
-        Raises:
-            KernelError: it could not be read.
-        """
+        """Read the tunnel map from the kernel. Raises KernelError."""
         return tunnel_map(self._netns)
 
 
 def devices(local: LocalNode) -> tuple[str, ...]:
-    """Orders for `ip` that make a node's devices, its own routes, and the rules that look up the maps."""
+    """Return the `ip` commands that create a node's devices, local routes and policy routing rules."""
     return (
         f"link add {HOST_DEVICE} mtu {local.mtu} arp off type veth peer name {NET_DEVICE} mtu {local.mtu}",
         f"link set {NET_DEVICE} arp off up",
         f"link set {HOST_DEVICE} up",
         f"address add {local.router}/32 dev {HOST_DEVICE}",
-        # One source port for all flows: each would cost every node on its way two more connections to track.
+        # Use one source port: per-flow ports would add two conntrack entries per connection on each node.
         f"link add {TUNNEL_DEVICE} address {vtep_mac(local.address)} mtu {local.mtu} type vxlan external "
         f"dstport {CILIUM_PORT} srcport {CILIUM_PORT} {CILIUM_PORT + 1}",
         f"link set {TUNNEL_DEVICE} up",
@@ -161,7 +149,7 @@ def devices(local: LocalNode) -> tuple[str, ...]:
 
 
 def add_tunnel(local: LocalNode, entry: TunnelEntry) -> tuple[str, ...]:
-    """Orders for `ip`: the neighbour, the entry of the tunnel map, and the route that Cilium shows."""
+    """Return the `ip` commands that add a tunnel's neighbor entry, tunnel map entry and main table route."""
     pod_cidr, node = entry.prefix, entry.endpoint
     return (
         f"neigh replace {node} lladdr {vtep_mac(node)} dev {TUNNEL_DEVICE} nud permanent",
@@ -173,7 +161,7 @@ def add_tunnel(local: LocalNode, entry: TunnelEntry) -> tuple[str, ...]:
 
 
 def remove_tunnel(entry: TunnelEntry) -> tuple[str, ...]:
-    """Orders for `ip` that remove an entry from the tunnel map, and its route from the main table."""
+    """Return the `ip` commands that delete a tunnel map entry and its main table route."""
     return f"route del {entry.prefix} table {TUNNEL_TABLE}", f"route del {entry.prefix} dev {HOST_DEVICE}"
 
 
@@ -182,15 +170,13 @@ def _ends(entries: Collection[TunnelEntry]) -> set[IPv4Address]:
 
 
 def packet_filter(local: LocalNode) -> str:
-    """The nftables table of a node: Cilium's two rules, told to `iptables` in its own words, and one more.
+    """Render a node's nftables table: Cilium's two SNAT rules, and a rule that replaces BPF source IP verification.
 
-    The latter stands for a BPF program, which has pods send with their own addresses only.
-
-    What pods send to the outside gets the node's address; what the node itself sends into a tunnel gets the router's,
-    for which the answer finds its way back through the tunnel. They come before kube-proxy's masquerade, which would
-    choose the node's address for the latter.
+    Pod traffic that leaves the mesh is translated to the node IP. Node traffic that enters a tunnel is translated to
+    the router IP, so that replies return through the tunnel. Both rules precede kube-proxy's masquerade rule, which
+    would use the node IP for the latter.
     """
-    inside = ", ".join(map(str, local.pools))
+    pools = ", ".join(map(str, local.pools))
     return f"""\
 table {FILTER_TABLE} {{
     chain PREROUTING_raw {{
@@ -202,7 +188,7 @@ table {FILTER_TABLE} {{
         jump CILIUM_POST_nat
     }}
     chain CILIUM_POST_nat {{
-        ip saddr {local.pod_cidr} ip daddr != {{ {inside} }} oifname != "cilium_*" counter masquerade \
+        ip saddr {local.pod_cidr} ip daddr != {{ {pools} }} oifname != "cilium_*" counter masquerade \
 comment "cilium masquerade non-cluster"
         ip saddr != {local.pod_cidr} oifname "{TUNNEL_DEVICE}" counter snat to {local.router} \
 comment "cilium host->cluster masquerade"
@@ -212,19 +198,15 @@ comment "cilium host->cluster masquerade"
 
 
 def tunnel_map(netns: str) -> tuple[TunnelEntry, ...]:
-    """The tunnel map of a node as its kernel has it now.
-
-    Raises:
-        KernelError: it could not be read.
-    """
+    """Read a node's tunnel map from the kernel, including changes made by faults. Raises KernelError."""
     command = ["ip", "-n", netns, "-json", "-4", "route", "show", "table", str(TUNNEL_TABLE)]
-    done = subprocess.run(command, capture_output=True, text=True)
-    if done.returncode:
-        # A table that nothing was ever put into does not exist yet.
-        if "does not exist" in done.stderr:
+    result = subprocess.run(command, capture_output=True, text=True)
+    if result.returncode:
+        # A routing table does not exist until its first route is added.
+        if "does not exist" in result.stderr:
             return ()
-        raise kernel.KernelError(f"in {netns}: table {TUNNEL_TABLE} cannot be read: {done.stderr.strip()}")
-    rows = json.loads(done.stdout, object_pairs_hook=_distinct)
+        raise kernel.KernelError(f"in {netns}: table {TUNNEL_TABLE} cannot be read: {result.stderr.strip()}")
+    rows = json.loads(result.stdout, object_pairs_hook=_distinct)
     return tuple(
         sorted(
             TunnelEntry(IPv4Network(row["dst"]), IPv4Address(row["encap dst"]))
@@ -235,8 +217,8 @@ def tunnel_map(netns: str) -> tuple[TunnelEntry, ...]:
 
 
 def _distinct(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """iproute2 calls both the destination and the tunnel's end "dst", in one object; the tunnel's comes second."""
-    found: dict[str, Any] = {}
+    """Keep duplicate JSON keys: iproute2 emits "dst" for the route and then again for the tunnel endpoint."""
+    obj: dict[str, Any] = {}
     for key, value in pairs:
-        found[f"encap {key}" if key in found else key] = value
-    return found
+        obj[f"encap {key}" if key in obj else key] = value
+    return obj

@@ -1,4 +1,4 @@
-"""What an agent makes of its node's pods: a CiliumEndpoint for each, and the CiliumIdentity that its labels ask for."""
+"""Maintain a CiliumEndpoint for each pod of a node, and allocate a CiliumIdentity for each label set."""
 
 from __future__ import annotations
 
@@ -27,12 +27,10 @@ _FIRST_ENDPOINT, _ENDPOINTS = 10, 4000
 
 @dataclass(frozen=True)
 class ClusterIdentity:
-    """Who a cluster is in the mesh, as its settings say.
+    """A cluster's name and ID in the mesh.
 
     Attributes:
-        name: the cluster's name.
-        number: its id.
-        id_bits: how many bits of an identity's number are the cluster's own to give: 16, or 15 in a mesh of 511.
+        id_bits: the width of the cluster-local part of a numeric identity: 16, or 15 with 511 connected clusters.
     """
 
     name: str
@@ -41,14 +39,14 @@ class ClusterIdentity:
 
     @classmethod
     def of_settings(cls, settings: Mapping[str, str]) -> ClusterIdentity:
-        """The cluster's identity by cilium-config."""
+        """Read the cluster's name and ID from the data of cilium-config."""
         bits = 15 if settings.get("max-connected-clusters") == "511" else 16
         return cls(settings.get("cluster-name", "default"), int(settings.get("cluster-id", 0)), bits)
 
     def identity(self, labels: Labels, attempt: int) -> int:
-        """A number for an identity with these labels; `attempt` counts those that were taken.
+        """Return a candidate numeric identity after `attempt` collisions.
 
-        The same labels get the same number in every lab, which makes runs comparable.
+        It is a hash of the labels, so identities are the same in every run.
         """
         digest = hashlib.sha256(";".join(labels).encode()).digest()
         first = 256 if self.number == 0 else 1
@@ -57,16 +55,16 @@ class ClusterIdentity:
 
 
 def identity_labels(pod: KubeObject, namespace: KubeObject | None, cluster: str) -> Labels:
-    """The labels that a pod's identity is made of: its own, without those that every replica has another value of."""
+    """Return a pod's sorted security-relevant labels, which exclude per-replica and per-revision labels."""
     meta = pod["metadata"]
     account = pod["spec"].get("serviceAccountName") or "default"
-    found = {key: value for key, value in (meta.get("labels") or {}).items() if _counts(key)}
+    labels = {key: value for key, value in (meta.get("labels") or {}).items() if _counts(key)}
     for key, value in ((namespace or {}).get("metadata", {}).get("labels") or {}).items():
-        found[f"{_OWN_LABELS}.namespace.labels.{key}"] = value
-    found[f"{_OWN_LABELS}.policy.cluster"] = cluster
-    found[f"{_OWN_LABELS}.policy.serviceaccount"] = account
-    found["io.kubernetes.pod.namespace"] = meta["namespace"]
-    return tuple(sorted(f"k8s:{key}={value}" for key, value in found.items()))
+        labels[f"{_OWN_LABELS}.namespace.labels.{key}"] = value
+    labels[f"{_OWN_LABELS}.policy.cluster"] = cluster
+    labels[f"{_OWN_LABELS}.policy.serviceaccount"] = account
+    labels["io.kubernetes.pod.namespace"] = meta["namespace"]
+    return tuple(sorted(f"k8s:{key}={value}" for key, value in labels.items()))
 
 
 def _counts(key: str) -> bool:
@@ -76,7 +74,7 @@ def _counts(key: str) -> bool:
 
 
 class IdentityAllocator:
-    """Gives every set of labels one number in its cluster; the agents of a cluster share it, as they do a kvstore."""
+    """Allocates one numeric identity per label set. All agents of a cluster share one allocator."""
 
     def __init__(self, watch: ClusterWatch) -> None:
         self._watch = watch
@@ -84,49 +82,39 @@ class IdentityAllocator:
         self._lock = asyncio.Lock()
 
     async def number(self, labels: Labels, cluster: ClusterIdentity) -> int:
-        """The identity of these labels, made when there is none.
-
-        Raises:
-            ApiError: the API server refused.
-        """
+        """Return the identity of a label set, creating its CiliumIdentity if needed. Raises ApiError."""
         async with self._lock:
             for obj in self._watch.identities:
                 if labels_of_identity(obj) == labels and _in_range(obj, cluster):
                     return int(obj["metadata"]["name"])
-            if (known := self._own.get(labels)) is not None and known >> cluster.id_bits == cluster.number:
-                return known  # the watch has not told yet
+            if (cached := self._own.get(labels)) is not None and cached >> cluster.id_bits == cluster.number:
+                return cached  # not in the watch cache yet
             attempt = 0
             while True:
-                number = cluster.identity(labels, attempt)
+                identity = cluster.identity(labels, attempt)
                 try:
-                    await self._watch.client.create(CILIUM_IDENTITIES, _identity_object(number, labels))
+                    await self._watch.client.create(CILIUM_IDENTITIES, _identity_object(identity, labels))
                 except AlreadyExists:
                     attempt += 1
                     continue
-                self._own[labels] = number
-                return number
+                self._own[labels] = identity
+                return identity
 
 
 def _in_range(obj: KubeObject, cluster: ClusterIdentity) -> bool:
     return int(obj["metadata"]["name"]) >> cluster.id_bits == cluster.number
 
 
-def _identity_object(number: int, labels: Labels) -> KubeObject:
+def _identity_object(identity: int, labels: Labels) -> KubeObject:
     security = dict(label.split("=", 1) for label in labels)
-    shown = {key.removeprefix("k8s:"): value for key, value in security.items() if key.startswith("k8s:io.kubernetes")}
-    return {"metadata": {"name": str(number), "labels": shown}, "security-labels": security}
+    meta_labels = {
+        key.removeprefix("k8s:"): value for key, value in security.items() if key.startswith("k8s:io.kubernetes")
+    }
+    return {"metadata": {"name": str(identity), "labels": meta_labels}, "security-labels": security}
 
 
 class LocalEndpoints:
-    """The endpoints of one node.
-
-    Args:
-        node: the node's name.
-        address: its InternalIP.
-        cluster: who its cluster is.
-        watch: the cluster's objects.
-        allocator: the cluster's identities.
-    """
+    """Manages the CiliumEndpoints of the node with InternalIP `address`."""
 
     def __init__(
         self,
@@ -141,23 +129,23 @@ class LocalEndpoints:
         self._cluster = cluster
         self._watch = watch
         self._allocator = allocator
-        self._written: dict[str, dict[str, Any]] = {}  # by the pod's uid, what the watch has not told yet
+        self._written: dict[str, dict[str, Any]] = {}  # statuses not in the watch cache yet, by pod UID
         self.entries: tuple[EndpointEntry, ...] = ()
 
     async def sync(self) -> None:
-        """Bring the endpoints to the pods that are there now.
+        """Reconcile the CiliumEndpoints with the node's current pods.
 
         Raises:
-            ApiError: the API server refused; the next call tries again what is missing.
+            ApiError: a request failed; the next call retries the remaining changes.
         """
         pods = [pod for pod in self._watch.pods if self._is_local(pod)]
         limit = asyncio.Semaphore(_AT_ONCE)
 
-        async def one(pod: KubeObject) -> EndpointEntry:
+        async def sync_pod(pod: KubeObject) -> EndpointEntry:
             async with limit:
                 return await self._sync_pod(pod)
 
-        results = await asyncio.gather(*map(one, pods), return_exceptions=True)
+        results = await asyncio.gather(*map(sync_pod, pods), return_exceptions=True)
         self.entries = tuple(result for result in results if isinstance(result, EndpointEntry))
         await self._remove_leftovers({(pod["metadata"]["namespace"], pod["metadata"]["name"]) for pod in pods})
         for result in results:
@@ -169,10 +157,10 @@ class LocalEndpoints:
         namespace = self._watch.namespaces.get(meta["namespace"])
         labels = identity_labels(pod, namespace, self._cluster.name)
         identity = await self._allocator.number(labels, self._cluster)
-        known = self._watch.endpoints.get(meta["name"], meta["namespace"])
-        number = _endpoint_number(meta["uid"])
+        cached = self._watch.endpoints.get(meta["name"], meta["namespace"])
+        endpoint_id = _endpoint_number(meta["uid"])
         entry = EndpointEntry(
-            id=number,
+            id=endpoint_id,
             namespace=meta["namespace"],
             pod=meta["name"],
             address=IPv4Address(pod["status"]["podIP"]),
@@ -183,7 +171,7 @@ class LocalEndpoints:
         )
         status = self._status(entry)
         owner = {"apiVersion": "v1", "kind": "Pod", "name": meta["name"], "uid": meta["uid"]}
-        if known is None and meta["uid"] not in self._written:
+        if cached is None and meta["uid"] not in self._written:
             obj: KubeObject = {
                 "metadata": {
                     "name": meta["name"],
@@ -198,14 +186,14 @@ class LocalEndpoints:
             except AlreadyExists:
                 await self._patch(entry, status, owner)
             self._written[meta["uid"]] = status
-        elif (known["status"] if known else self._written[meta["uid"]]) != status:
+        elif (cached["status"] if cached else self._written[meta["uid"]]) != status:
             await self._patch(entry, status, owner)
-        if known is not None:
+        if cached is not None:
             self._written.pop(meta["uid"], None)
         return entry
 
     async def _patch(self, entry: EndpointEntry, status: Mapping[str, Any], owner: Mapping[str, Any]) -> None:
-        """A pod of the same name, in a StatefulSet for instance, takes over the object of the one before."""
+        """Update the status and the owner, which changes when a pod is recreated with the same name."""
         patch = {"metadata": {"ownerReferences": [owner]}, "status": status}
         await self._watch.client.patch(CILIUM_ENDPOINTS, entry.pod, patch, entry.namespace)
 
@@ -227,14 +215,14 @@ class LocalEndpoints:
     async def _remove_leftovers(self, present: set[tuple[str, str]]) -> None:
         for obj in self._watch.endpoints:
             meta = obj["metadata"]
-            here = ((obj.get("status") or {}).get("networking") or {}).get("node") == str(self._address)
-            if here and (meta["namespace"], meta["name"]) not in present:
+            is_local = ((obj.get("status") or {}).get("networking") or {}).get("node") == str(self._address)
+            if is_local and (meta["namespace"], meta["name"]) not in present:
                 try:
                     await self._watch.client.delete(CILIUM_ENDPOINTS, meta["name"], meta["namespace"], uid=meta["uid"])
                 except NotFound:
                     pass
                 except ApiError as error:
-                    log.warning("%s: the endpoint of a pod that is gone was not removed: %s", self._node, error)
+                    log.warning("%s: cannot delete a stale CiliumEndpoint: %s", self._node, error)
 
     def _is_local(self, pod: KubeObject) -> bool:
         spec, status = pod["spec"], pod.get("status") or {}
@@ -247,5 +235,5 @@ class LocalEndpoints:
 
 
 def _endpoint_number(uid: str) -> int:
-    """A pod keeps its number when its agent restarts."""
+    """Derive the endpoint ID from the pod's UID, so that it survives an agent restart."""
     return _FIRST_ENDPOINT + int(hashlib.sha256(uid.encode()).hexdigest()[:8], 16) % _ENDPOINTS

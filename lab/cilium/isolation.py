@@ -1,6 +1,6 @@
-"""The policy that a cluster's database pods live under: the plan's intent, as a CiliumClusterwideNetworkPolicy.
+"""Build the CiliumClusterwideNetworkPolicy that limits a lab's database pods to DNS and the flows of the plan.
 
-Peers say their namespaces and their clusters: from Cilium 1.19 on, one who does not say its cluster is of the own one.
+Peer selectors name their namespaces and clusters, because Cilium 1.19 and later defaults to the local cluster.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from lab.topology import LabRegion, LabTopology
 
 NAME = "crdb-geography-isolation"
 PROBE_NAMESPACE = "meshproof"
-"""Where pods that wear the roles' labels are put, unless a user names another place."""
+"""The default namespace of the probe pods that carry the roles' labels."""
 
 NAMESPACE_KEY = "k8s:io.kubernetes.pod.namespace"
 CLUSTER_KEY = "io.cilium.k8s.policy.cluster"
@@ -23,7 +23,7 @@ _DNS_PORTS = [{"port": "53", "protocol": protocol} for protocol in ("UDP", "TCP"
 
 
 def isolation_policy(topology: LabTopology, region: LabRegion) -> KubeObject | None:
-    """The policy of a region's cluster, None where the plan has no intent."""
+    """Return the policy of a region's cluster, or None if the plan has no policy section."""
     plan = topology.plan
     if plan.policy is None:
         return None
@@ -44,26 +44,26 @@ def isolation_policy(topology: LabTopology, region: LabRegion) -> KubeObject | N
 
 
 def _section(plan: Plan, policy: PolicyPlan, region: LabRegion, side: str) -> Iterable[dict[str, Any]]:
-    """A rule for each flow whose other end, `from` or `to`, is spoken of."""
+    """Yield a rule for each allowed flow into (`side` is "from") or out of ("to") the database pods."""
     for flow in policy.allow:
         ends = {"from": (flow.target, flow.source), "to": (flow.source, flow.target)}
-        own, other = ends[side]
-        if own == DATABASE:
-            regions = [region.name] if flow.same_region else [each.name for each in plan.regions]
+        local, peer = ends[side]
+        if local == DATABASE:
+            regions = [region.name] if flow.same_region else [planned.name for planned in plan.regions]
             ports = [{"port": str(port), "protocol": "TCP"} for port in flow.ports]
-            yield {f"{side}Endpoints": [_peer(plan, policy, other, regions)], "toPorts": [{"ports": ports}]}
+            yield {f"{side}Endpoints": [_peer(plan, policy, peer, regions)], "toPorts": [{"ports": ports}]}
 
 
 def _peer(plan: Plan, policy: PolicyPlan, role: str, regions: list[str]) -> dict[str, Any]:
-    """The pods of a role in some regions, by their label, their region's where they have it, namespace and cluster."""
+    """Build a selector for a role's pods in the given regions."""
     database = database_of(plan)
-    found = policy.role(role)
+    label = policy.role(role)
     conditions = {
         **({policy.region_label: regions} if role == DATABASE and policy.region_label else {}),
         NAMESPACE_KEY: [*map(database.namespace, regions), policy.namespace or PROBE_NAMESPACE],
         CLUSTER_KEY: [str(plan.region(name).cluster_name) for name in regions],
     }
-    return _selector({found.key: found.value}, conditions)
+    return _selector({label.key: label.value}, conditions)
 
 
 def _dns(region: LabRegion) -> dict[str, Any]:
@@ -72,5 +72,5 @@ def _dns(region: LabRegion) -> dict[str, Any]:
 
 
 def _selector(labels: Mapping[str, str], conditions: Mapping[str, list[str]]) -> dict[str, Any]:
-    rows = [{"key": key, "operator": "In", "values": values} for key, values in conditions.items()]
-    return {"matchLabels": dict(labels), "matchExpressions": rows}
+    expressions = [{"key": key, "operator": "In", "values": values} for key, values in conditions.items()]
+    return {"matchLabels": dict(labels), "matchExpressions": expressions}

@@ -1,6 +1,6 @@
-"""What stands in a cluster's store: the keys, and how nodes, addresses, identities and services are written.
+"""Encode and decode the Cluster Mesh kvstore entries for nodes, pod IPs, identities and services.
 
-Keys and values are those of Cilium's kvstore; only what other clusters' agents read is there.
+Keys and values follow Cilium's kvstore schema, limited to what remote agents read.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ LISTS = (NODES, ADDRESSES, IDENTITIES, SERVICES)
 
 GLOBAL_ANNOTATIONS = ("service.cilium.io/global", "io.cilium/global-service")
 NAMESPACE_ANNOTATION = "clustermesh.cilium.io/global"
-"""On a namespace, "false": nothing of it is told to other clusters. Newer meshes heed it, and the lab's does."""
+"""If "false" on a Namespace, its contents are not exported. Recent Cilium releases and the lab honor this."""
 
 SHARED_ANNOTATIONS = ("service.cilium.io/shared", "io.cilium/shared-service")
 
 
 @dataclass(frozen=True)
 class StoredEndpoint:
-    """A pod's address: on which node it is, and whose identity it has."""
+    """A pod IP with its node IP (`host`) and security identity."""
 
     address: IPv4Address
     host: IPv4Address
@@ -43,7 +43,7 @@ class StoredEndpoint:
 
 @dataclass(frozen=True)
 class StoredService:
-    """A service that its cluster shares with the others, and its backends there."""
+    """A global service and its backends in one cluster."""
 
     cluster: str
     cluster_id: int
@@ -55,7 +55,7 @@ class StoredService:
 
 @dataclass(frozen=True)
 class StoredConfig:
-    """What a cluster says of itself."""
+    """The ID and capabilities that a cluster publishes."""
 
     cluster_id: int
     synced_canaries: bool
@@ -63,22 +63,22 @@ class StoredConfig:
 
 
 def config_key(cluster: str) -> str:
-    """Where a cluster says what it is."""
+    """Return the key of a cluster's configuration."""
     return f"cilium/cluster-config/{cluster}"
 
 
 def synced_prefix(cluster: str) -> str:
-    """Below it stands a key for every list that the store holds in full."""
+    """Return the prefix of a cluster's sync canaries."""
     return f"cilium/synced/{cluster}/"
 
 
 def synced_key(cluster: str, kind: str) -> str:
-    """Says that all of that list (one of LISTS) is in the store."""
+    """Return the canary key that marks `kind`, one of `STATE_PREFIXES`, as fully synced."""
     return synced_prefix(cluster) + kind
 
 
 def config_value(config: StoredConfig) -> bytes:
-    """A cluster's word on itself."""
+    """Encode a cluster's configuration."""
     capabilities = {
         "syncedCanaries": config.synced_canaries,
         "maxConnectedClusters": config.max_connected_clusters,
@@ -87,11 +87,7 @@ def config_value(config: StoredConfig) -> bytes:
 
 
 def read_config(value: bytes) -> StoredConfig:
-    """Reads what `config_value` wrote.
-
-    Raises:
-        ValueError: it is no such value.
-    """
+    """Decode a cluster's configuration. Raises ValueError if it is malformed."""
     data = _object(value)
     capabilities = data.get("capabilities") or {}
     return StoredConfig(
@@ -102,12 +98,12 @@ def read_config(value: bytes) -> StoredConfig:
 
 
 def node_key(node: NodeEntry) -> str:
-    """The key of a node."""
+    """Return the key of a node."""
     return f"{NODES}/{node.cluster}/{node.name}"
 
 
 def node_value(node: NodeEntry) -> bytes:
-    """A node, in the words of Cilium's own structure."""
+    """Encode a node with the field names of Cilium's Go struct."""
     addresses = [{"Type": "InternalIP", "IP": str(node.address)}]
     if node.router:
         addresses.append({"Type": "CiliumInternalIP", "IP": str(node.router)})
@@ -137,11 +133,7 @@ def node_value(node: NodeEntry) -> bytes:
 
 
 def read_node(value: bytes) -> NodeEntry:
-    """A node of another cluster.
-
-    Raises:
-        ValueError: it is no node with an address.
-    """
+    """Decode a remote node. Raises ValueError or KeyError if it is malformed or has no InternalIP."""
     data = _object(value)
     addresses = {row["Type"]: IPv4Address(row["IP"]) for row in data.get("IPAddresses") or ()}
     if "InternalIP" not in addresses:
@@ -161,12 +153,12 @@ def read_node(value: bytes) -> NodeEntry:
 
 
 def endpoint_key(address: IPv4Address) -> str:
-    """The key of a pod's address."""
+    """Return the key of a pod IP."""
     return f"{ADDRESSES}/default/{address}"
 
 
 def endpoint_value(endpoint: StoredEndpoint) -> bytes:
-    """A pod's address."""
+    """Encode a pod's IP-to-identity mapping."""
     return _json(
         {
             "IP": str(endpoint.address),
@@ -182,11 +174,7 @@ def endpoint_value(endpoint: StoredEndpoint) -> bytes:
 
 
 def read_endpoint(value: bytes) -> StoredEndpoint:
-    """A pod's address in another cluster.
-
-    Raises:
-        ValueError: it is no such value.
-    """
+    """Decode a pod's IP-to-identity mapping. Raises ValueError or KeyError if it is malformed."""
     data = _object(value)
     return StoredEndpoint(
         IPv4Address(data["IP"]),
@@ -197,28 +185,28 @@ def read_endpoint(value: bytes) -> StoredEndpoint:
     )
 
 
-def identity_key(number: int) -> str:
-    """The key of an identity."""
-    return f"{IDENTITIES}/id/{number}"
+def identity_key(identity: int) -> str:
+    """Return the key of an identity."""
+    return f"{IDENTITIES}/id/{identity}"
 
 
 def identity_value(labels: Labels) -> bytes:
-    """An identity's labels, sorted, each ended by a semicolon."""
+    """Encode an identity as its sorted labels, each followed by a semicolon."""
     return "".join(f"{label};" for label in sorted(labels)).encode()
 
 
 def read_identity(value: bytes) -> Labels:
-    """An identity's labels."""
+    """Decode an identity's labels."""
     return tuple(sorted(label for label in value.decode(errors="replace").split(";") if label))
 
 
 def service_key(service: StoredService) -> str:
-    """The key of a service."""
+    """Return the key of a service."""
     return f"{SERVICES}/{service.cluster}/{service.namespace}/{service.name}"
 
 
 def service_value(service: StoredService) -> bytes:
-    """A service with its backends, by address and port."""
+    """Encode a service, with its backends keyed by IP and port name."""
     backends: dict[str, dict[str, Any]] = {}
     for backend in service.backends:
         port = {"Protocol": backend.protocol, "Port": backend.port}
@@ -240,11 +228,7 @@ def service_value(service: StoredService) -> bytes:
 
 
 def read_service(value: bytes) -> StoredService:
-    """A service of another cluster.
-
-    Raises:
-        ValueError: it is no such value.
-    """
+    """Decode a remote service. Raises ValueError or KeyError if it is malformed."""
     data = _object(value)
     cluster = str(data["cluster"])
     backends = tuple(
@@ -252,7 +236,7 @@ def read_service(value: bytes) -> StoredService:
             IPv4Address(address),
             int(port["Port"]),
             cluster,
-            "" if name == str(port["Port"]) else name,  # Kubernetes has no names of digits alone
+            "" if name == str(port["Port"]) else name,  # a Kubernetes port name is never numeric
             str(port.get("Protocol") or "TCP"),
         )
         for address, ports in (data.get("backends") or {}).items()
@@ -263,7 +247,7 @@ def read_service(value: bytes) -> StoredService:
 
 
 def node_of_object(obj: Mapping[str, Any], cluster: str, cluster_id: int) -> NodeEntry | None:
-    """A node of the own cluster by its CiliumNode object, None when that has no address yet."""
+    """Parse a CiliumNode, or return None if it has no InternalIP yet."""
     spec = obj.get("spec") or {}
     addresses = {row["type"]: row["ip"] for row in spec.get("addresses") or ()}
     if "InternalIP" not in addresses:
@@ -283,7 +267,7 @@ def node_of_object(obj: Mapping[str, Any], cluster: str, cluster_id: int) -> Nod
 
 
 def endpoint_of_object(obj: Mapping[str, Any]) -> StoredEndpoint | None:
-    """A pod's address by its CiliumEndpoint object, None when that has none."""
+    """Parse a CiliumEndpoint, or return None if it has no IPv4 address or node yet."""
     status, meta = obj.get("status") or {}, obj["metadata"]
     networking = status.get("networking") or {}
     addressing, host = networking.get("addressing") or (), networking.get("node")
@@ -295,13 +279,13 @@ def endpoint_of_object(obj: Mapping[str, Any]) -> StoredEndpoint | None:
 
 
 def labels_of_identity(obj: Mapping[str, Any]) -> Labels:
-    """The labels of a CiliumIdentity object."""
+    """Return the sorted labels of a CiliumIdentity."""
     return tuple(sorted(f"{key}={value}" for key, value in (obj.get("security-labels") or {}).items()))
 
 
 def backends_of(slices: Iterable[Mapping[str, Any]], namespace: str, name: str, cluster: str) -> tuple[Backend, ...]:
-    """The ready backends of a service by its EndpointSlice objects."""
-    found = set()
+    """Return a Service's ready backends from its EndpointSlices."""
+    backends = set()
     for obj in slices:
         meta = obj["metadata"]
         if meta["namespace"] != namespace or (meta.get("labels") or {}).get("kubernetes.io/service-name") != name:
@@ -312,12 +296,12 @@ def backends_of(slices: Iterable[Mapping[str, Any]], namespace: str, name: str, 
             for address in endpoint.get("addresses") or ():
                 for port in obj.get("ports") or ():
                     name, protocol = port.get("name") or "", port.get("protocol") or "TCP"
-                    found.add(Backend(IPv4Address(address), int(port["port"]), cluster, name, protocol))
-    return tuple(sorted(found, key=lambda backend: (backend.address, backend.port, backend.name)))
+                    backends.add(Backend(IPv4Address(address), int(port["port"]), cluster, name, protocol))
+    return tuple(sorted(backends, key=lambda backend: (backend.address, backend.port, backend.name)))
 
 
 def hidden_namespaces(namespaces: Iterable[Mapping[str, Any]]) -> frozenset[str]:
-    """The names of those Namespace objects that other clusters are not to know of."""
+    """Return the names of the Namespaces that are not exported to other clusters."""
     return frozenset(
         str(obj["metadata"]["name"])
         for obj in namespaces
@@ -326,13 +310,13 @@ def hidden_namespaces(namespaces: Iterable[Mapping[str, Any]]) -> frozenset[str]
 
 
 def is_global(service: Mapping[str, Any]) -> bool:
-    """A Service object is annotated as one that several clusters answer for."""
+    """Return whether a Service is annotated as global."""
     annotations = service["metadata"].get("annotations") or {}
     return any(annotations.get(name) == "true" for name in GLOBAL_ANNOTATIONS)
 
 
 def is_shared(service: Mapping[str, Any]) -> bool:
-    """A global Service object gives its backends to the other clusters, which is so unless it is told not to."""
+    """Return whether a global Service shares its backends with other clusters, which is the default."""
     annotations = service["metadata"].get("annotations") or {}
     return not any(annotations.get(name) == "false" for name in SHARED_ANNOTATIONS)
 
@@ -345,9 +329,9 @@ def _object(value: bytes) -> dict[str, Any]:
     try:
         data = json.loads(value)
     except ValueError as error:
-        raise ValueError(f"no JSON: {error}") from error
+        raise ValueError(f"invalid JSON: {error}") from error
     if not isinstance(data, dict):
-        raise ValueError("no JSON object")
+        raise ValueError("expected a JSON object")
     return data
 
 

@@ -1,4 +1,4 @@
-"""Cilium as the agents process runs it: an agent on every node, the operator and CNI plugin of every cluster."""
+"""Assemble and run the simulated Cilium components of all clusters in the lab's agents process."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ IDENTITIES = (CILIUM, CILIUM_OPERATOR)
 
 
 class CiliumMesh:
-    """See `lab.cluster.mesh.Mesh`."""
+    """Cilium's implementation of the protocol in `lab.cluster.mesh`."""
 
     def __init__(self, topology: LabTopology, clients: Clients, fabric_ready: asyncio.Event) -> None:
         self._topology = topology
@@ -35,7 +35,7 @@ class CiliumMesh:
         ]
 
     def network(self, region: str) -> PodNetwork:
-        """Cilium's CNI plugin."""
+        """Return the CNI plugin of a region."""
         nodes = {node.name: node.netns for node in self._topology.region(region).nodes}
         return CiliumPodNetwork(
             nodes,
@@ -53,7 +53,7 @@ class CiliumMesh:
                 tasks.create_task(operator.run())
 
     async def synced(self) -> None:
-        """Wait for the first list of everything."""
+        """Wait for the initial list of every resource."""
         for watch in self._watches.values():
             await watch.synced()
 

@@ -1,7 +1,6 @@
-"""The folder of settings on every node: what the kubelet does with a projected volume of two Secrets.
+"""Project the Cluster Mesh Secrets into each node's /var/lib/cilium/clustermesh, and watch it with inotify.
 
-A file that somebody changes or removes on one node stays so until the Secret changes: that is how a single node's
-settings can be broken.
+A file is rewritten only when its Secret value changes, so a fault can break the configuration of a single node.
 """
 
 from __future__ import annotations
@@ -26,12 +25,7 @@ _CHANGES = _IN_CLOSE_WRITE | _IN_MOVED_FROM | _IN_MOVED_TO | _IN_DELETE
 
 
 class SettingsMounts:
-    """Keeps the settings folders of a cluster's nodes as the cluster's Secrets say.
-
-    Args:
-        watch: the cluster's objects.
-        folders: one for each node.
-    """
+    """Writes a cluster's etcd configurations and client certificate to `folders`, one per node."""
 
     def __init__(self, watch: ClusterWatch, folders: Sequence[Path]) -> None:
         self._watch = watch
@@ -45,10 +39,10 @@ class SettingsMounts:
         self._watch.secrets.add_handler(lambda _change: self._changed.set())
         while True:
             self._changed.clear()
-            wanted = self._files()
-            if wanted != self._written:
-                await asyncio.to_thread(self._write, wanted)
-                self._written = wanted
+            files = self._files()
+            if files != self._written:
+                await asyncio.to_thread(self._write, files)
+                self._written = files
             await self._changed.wait()
 
     def _files(self) -> dict[str, bytes]:
@@ -60,26 +54,26 @@ class SettingsMounts:
         data = (self._watch.secrets.get(name, NAMESPACE) or {}).get("data") or {}
         return {key: base64.b64decode(value) for key, value in data.items()}
 
-    def _write(self, wanted: Mapping[str, bytes]) -> None:
+    def _write(self, files: Mapping[str, bytes]) -> None:
         for folder in self._folders:
             folder.mkdir(parents=True, exist_ok=True)
             folder.chmod(0o700)
-            for name in self._written.keys() - wanted.keys():
+            for name in self._written.keys() - files.keys():
                 (folder / name).unlink(missing_ok=True)
-            # The files that the settings name come first, so that no reader finds them missing.
-            for name in sorted(wanted, key=lambda name: "." not in name):
-                if self._written.get(name) != wanted[name]:
-                    fresh = folder / f".{name}.new"
-                    fresh.touch(mode=0o600)
-                    fresh.write_bytes(wanted[name])
-                    fresh.rename(folder / name)
+            # Write the certificates before the configuration files that reference them.
+            for name in sorted(files, key=lambda name: "." not in name):
+                if self._written.get(name) != files[name]:
+                    temporary = folder / f".{name}.new"
+                    temporary.touch(mode=0o600)
+                    temporary.write_bytes(files[name])
+                    temporary.rename(folder / name)
 
 
 class FolderWatch:
-    """Tells of every change in folders, by one inotify instance. A context manager, in an event loop.
+    """Watches directories with one inotify instance. Use it as a context manager inside an event loop.
 
     Raises:
-        OSError: the kernel gives out no more instances.
+        OSError: the limit on inotify instances is reached.
     """
 
     def __init__(self) -> None:
@@ -99,10 +93,10 @@ class FolderWatch:
         os.close(self._descriptor)
 
     def add(self, folder: Path, changed: Callable[[], None]) -> None:
-        """Call `changed` after every change in a folder, which is made when it is not there.
+        """Create the directory if needed, and call `changed` after every change in it.
 
         Raises:
-            OSError: the kernel watches no more folders.
+            OSError: the limit on inotify watches is reached.
         """
         folder.mkdir(parents=True, exist_ok=True)
         watch = _libc.inotify_add_watch(self._descriptor, bytes(folder), _CHANGES)
@@ -112,9 +106,9 @@ class FolderWatch:
 
     def _take(self) -> None:
         data = os.read(self._descriptor, 1 << 16)
-        position, seen = 0, set()
+        position, triggered = 0, set()
         while position < len(data):
-            seen.add(int.from_bytes(data[position : position + 4], "little", signed=True))
+            triggered.add(int.from_bytes(data[position : position + 4], "little", signed=True))
             position += 16 + int.from_bytes(data[position + 12 : position + 16], "little")
-        for watch in seen & self._callbacks.keys():
+        for watch in triggered & self._callbacks.keys():
             self._callbacks[watch]()

@@ -1,6 +1,6 @@
-"""What the mesh's Secrets, certificates and users are called.
+"""Define the names of Cluster Mesh Secrets, etcd users and hosts.
 
-Apart from what makes them, whose cryptography takes 0.1 s to import: who only names them need not wait for it.
+They are separate from `pki`, whose cryptography import takes 0.1 s.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ COMMON = "common-etcd-client"
 
 
 def admin_user(cluster: str) -> str:
-    """The etcd user, and the common name, of whoever fills that cluster's store."""
+    """Return the etcd user and certificate common name of a cluster's clustermesh-apiserver."""
     return f"admin-{cluster}"
 
 
 def mesh_name(cluster: str) -> str:
-    """The host name that other clusters know that cluster's store under."""
+    """Return the host name at which other clusters reach a cluster's kvstore."""
     return f"{cluster}.{MESH_DOMAIN}"

@@ -1,6 +1,6 @@
-"""The Cilium operator: every node has a CiliumNode, and every CiliumNode a pod CIDR out of the cluster's pool.
+"""Simulate the Cilium operator's cluster-pool IPAM: give each Node a CiliumNode with a pod CIDR.
 
-What cannot be given is said in `status.ipam.operator-status`, as the real operator says it.
+As in Cilium, allocation errors are reported in `status.ipam.operator-status`.
 """
 
 from __future__ import annotations
@@ -25,23 +25,23 @@ NAMESPACE = "kube-system"
 
 @dataclass(frozen=True)
 class Pool:
-    """The addresses that pod CIDRs are cut from: `cluster-pool-ipv4-cidr` and `-mask-size`."""
+    """The cluster pool: `cluster-pool-ipv4-cidr` and `cluster-pool-ipv4-mask-size`."""
 
     ranges: tuple[IPv4Network, ...]
     mask_size: int
 
-    def free(self, taken: Iterable[IPv4Network]) -> IPv4Network | None:
-        """The first CIDR that overlaps with none of those, or None."""
-        held = tuple(taken)
-        return next((cidr for cidr in self._cidrs() if not any(cidr.overlaps(other) for other in held)), None)
+    def free(self, allocated: Iterable[IPv4Network]) -> IPv4Network | None:
+        """Return the first pod CIDR that overlaps no allocated one, or None if the pool is exhausted."""
+        in_use = tuple(allocated)
+        return next((cidr for cidr in self._cidrs() if not any(cidr.overlaps(other) for other in in_use)), None)
 
     def holds(self, cidr: IPv4Network) -> bool:
-        """Whether a CIDR is out of this pool."""
-        return any(cidr.subnet_of(each) for each in self.ranges)
+        """Return whether a CIDR is within the pool."""
+        return any(cidr.subnet_of(supernet) for supernet in self.ranges)
 
     def _cidrs(self) -> Iterator[IPv4Network]:
-        for each in self.ranges:
-            yield from each.subnets(new_prefix=self.mask_size)
+        for supernet in self.ranges:
+            yield from supernet.subnets(new_prefix=self.mask_size)
 
 
 @dataclass(frozen=True)
@@ -53,48 +53,38 @@ class Claim:
 
 
 def read_pool(config: KubeObject) -> Pool:
-    """The pool that cilium-config names.
+    """Read the pool from the cilium-config ConfigMap.
 
     Raises:
-        KeyError: it names none.
-        ValueError: a range or the mask size is none.
+        KeyError: a setting is missing.
+        ValueError: a CIDR or the mask size is invalid.
     """
     data = config["data"]
-    ranges = tuple(IPv4Network(text) for text in data["cluster-pool-ipv4-cidr"].split())
-    return Pool(ranges, int(data["cluster-pool-ipv4-mask-size"]))
+    cidrs = tuple(IPv4Network(text) for text in data["cluster-pool-ipv4-cidr"].split())
+    return Pool(cidrs, int(data["cluster-pool-ipv4-mask-size"]))
 
 
 def read_claim(obj: KubeObject) -> Claim:
-    """The claim of a CiliumNode.
-
-    Raises:
-        ValueError: a pod CIDR is none.
-    """
+    """Read the pod CIDRs of a CiliumNode. Raises ValueError if one is invalid."""
     cidrs = ((obj.get("spec") or {}).get("ipam") or {}).get("podCIDRs") or ()
     return Claim(obj["metadata"]["name"], tuple(IPv4Network(cidr) for cidr in cidrs))
 
 
-def complaint(claim: Claim, claims: Sequence[Claim], pool: Pool) -> str:
-    """What is wrong with a node's pod CIDRs, empty when nothing is."""
-    for cidr in claim.pod_cidrs:
+def complaint(allocation: Claim, allocations: Sequence[Claim], pool: Pool) -> str:
+    """Return the operator-status error for a node's pod CIDRs, or "" if there is none."""
+    for cidr in allocation.pod_cidrs:
         if not pool.holds(cidr):
             return f"podCIDR {cidr} is not part of the cluster pool {', '.join(map(str, pool.ranges))}"
-        for other in claims:
-            if other.node != claim.node and any(cidr.overlaps(theirs) for theirs in other.pod_cidrs):
+        for other in allocations:
+            if other.node != allocation.node and any(cidr.overlaps(other_cidr) for other_cidr in other.pod_cidrs):
                 return f"podCIDR {cidr} overlaps with that of node {other.node}"
-    if not claim.pod_cidrs and pool.free(cidr for other in claims for cidr in other.pod_cidrs) is None:
+    if not allocation.pod_cidrs and pool.free(cidr for other in allocations for cidr in other.pod_cidrs) is None:
         return f"no CIDR of size /{pool.mask_size} is left in {', '.join(map(str, pool.ranges))}"
     return ""
 
 
 class CiliumOperator:
-    """The operator of one cluster.
-
-    Args:
-        client: with the operator's rights.
-        cilium_nodes: reflector of CiliumNodes, run by others.
-        config_maps: reflector of the ConfigMaps of kube-system, run by others.
-    """
+    """The operator of one cluster. The caller runs the CiliumNode and kube-system ConfigMap reflectors."""
 
     def __init__(self, client: ApiClient, cilium_nodes: Reflector, config_maps: Reflector) -> None:
         self._client = client
@@ -119,7 +109,7 @@ class CiliumOperator:
                 try:
                     await self._reconcile()
                 except (ApiError, KeyError, ValueError) as error:
-                    log.warning("CiliumNodes are not as they should be: %s", error)
+                    log.warning("cannot reconcile CiliumNodes: %s", error)
                     await asyncio.sleep(RETRY_S)
                     changed.set()
 
@@ -132,32 +122,34 @@ class CiliumOperator:
         for name, address in addresses.items():
             if self._cilium_nodes.get(name) is None and address is not None:
                 await self._client.create(CILIUM_NODES, cilium_node(name, address))
-        claims = [read_claim(obj) for obj in self._cilium_nodes if obj["metadata"]["name"] in addresses]
-        for claim in claims:
-            if not claim.pod_cidrs and (cidr := pool.free(cidr for each in claims for cidr in each.pod_cidrs)):
-                await self._give(claim.node, cidr)
-                return  # its claim is news that the rest must see first
-            await self._tell(claim.node, complaint(claim, claims, pool))
+        allocations = [read_claim(obj) for obj in self._cilium_nodes if obj["metadata"]["name"] in addresses]
+        for allocation in allocations:
+            if not allocation.pod_cidrs and (
+                cidr := pool.free(cidr for other in allocations for cidr in other.pod_cidrs)
+            ):
+                await self._give(allocation.node, cidr)
+                return  # the next allocation must see this one in the watch cache
+            await self._tell(allocation.node, complaint(allocation, allocations, pool))
 
     async def _give(self, node: str, cidr: IPv4Network) -> None:
-        known = self._cilium_nodes.get(node)
-        if known is None:
+        obj = self._cilium_nodes.get(node)
+        if obj is None:
             return
-        addresses = [each for each in known["spec"].get("addresses") or () if each["type"] != "CiliumInternalIP"]
+        addresses = [entry for entry in obj["spec"].get("addresses") or () if entry["type"] != "CiliumInternalIP"]
         addresses.append({"type": "CiliumInternalIP", "ip": str(cidr[1])})
         spec = {"addresses": addresses, "ipam": {"podCIDRs": [str(cidr)]}}
         await self._client.patch(CILIUM_NODES, node, {"spec": spec})
 
     async def _tell(self, node: str, error: str) -> None:
-        known = self._cilium_nodes.get(node) or {}
-        told = ((known.get("status") or {}).get("ipam") or {}).get("operator-status") or {}
-        if told.get("error", "") != error:
+        obj = self._cilium_nodes.get(node) or {}
+        current = ((obj.get("status") or {}).get("ipam") or {}).get("operator-status") or {}
+        if current.get("error", "") != error:
             status = {"ipam": {"operator-status": {"error": error or None}}}
             await self._client.patch_status(CILIUM_NODES, node, status)
 
 
 def _internal_address(node: KubeObject) -> IPv4Address | None:
-    for each in (node.get("status") or {}).get("addresses") or ():
-        if each["type"] == "InternalIP":
-            return IPv4Address(each["address"])
+    for entry in (node.get("status") or {}).get("addresses") or ():
+        if entry["type"] == "InternalIP":
+            return IPv4Address(entry["address"])
     return None

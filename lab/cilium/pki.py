@@ -1,7 +1,4 @@
-"""The mesh's keys and certificates: one authority for all clusters, and what each cluster's store and readers show.
-
-`mesh_secrets` gives them the form that the Cilium chart gives them: Secrets in kube-system of each cluster.
-"""
+"""Generate the shared Cluster Mesh CA and the etcd certificates of each cluster, and build their Secrets."""
 
 from __future__ import annotations
 
@@ -32,13 +29,13 @@ from provision.pki import LOOPBACK, Authority, KeyPair
 
 @dataclass(frozen=True, slots=True)
 class ClusterCertificates:
-    """One cluster's certificates.
+    """The certificates of one cluster.
 
     Attributes:
-        server: the store's own.
-        admin: of who fills the store.
-        remote: of the cluster's agents, for the stores of the others.
-        root: of the store's administrator, who may change users and roles: in no cluster, only in the lab's folder.
+        server: etcd's serving certificate.
+        admin: the client certificate of clustermesh-apiserver.
+        remote: the agents' client certificate for remote kvstores.
+        root: the client certificate of etcd's root user. It is kept in the lab's folder and never in a Secret.
     """
 
     server: KeyPair
@@ -49,56 +46,46 @@ class ClusterCertificates:
 
 @dataclass(frozen=True, slots=True)
 class MeshPki:
-    """The common authority, its key included (as the Secret cilium-ca holds it), and each cluster's certificates."""
+    """The shared CA with its key, as in the cilium-ca Secret, and the certificates by cluster name."""
 
     authority: KeyPair
     clusters: Mapping[str, ClusterCertificates]
 
 
 def create_mesh_pki(folder: Path, clusters: Sequence[str]) -> MeshPki:
-    """Make the authority and every cluster's certificates below `folder`, folders 0700, files 0600.
-
-    Args:
-        folder: the lab's pki folder.
-        clusters: the clusters' names ("crdb-cilium-eastus").
+    """Create the CA and the certificates of the named clusters under `folder` (directories 0700, files 0600).
 
     Raises:
-        OSError: the folder cannot be written.
+        OSError: the folder is not writable.
     """
-    home = folder / "mesh"
-    for each in (folder, home):
-        each.mkdir(mode=0o700, exist_ok=True)
-    authority = Authority("Cilium CA", home)
+    mesh_folder = folder / "mesh"
+    for path in (folder, mesh_folder):
+        path.mkdir(mode=0o700, exist_ok=True)
+    ca = Authority("Cilium CA", mesh_folder)
     return MeshPki(
-        KeyPair(authority.certificate_file, authority.write_key()),
-        {cluster: _issue(authority, home / cluster, cluster) for cluster in clusters},
+        KeyPair(ca.certificate_file, ca.write_key()),
+        {cluster: _issue(ca, mesh_folder / cluster, cluster) for cluster in clusters},
     )
 
 
-def _issue(authority: Authority, folder: Path, cluster: str) -> ClusterCertificates:
+def _issue(ca: Authority, folder: Path, cluster: str) -> ClusterCertificates:
     folder.mkdir(mode=0o700, exist_ok=True)
-    server = authority.issue(
+    server = ca.issue(
         "clustermesh-apiserver.cilium.io",
         usages=[ExtendedKeyUsageOID.SERVER_AUTH],
         names=["clustermesh-apiserver.cilium.io", f"*.{MESH_DOMAIN}", f"clustermesh-apiserver.{NAMESPACE}.svc"],
         addresses=[LOOPBACK],
         folder=folder,
     )
-    admin = authority.issue(admin_user(cluster), usages=[ExtendedKeyUsageOID.CLIENT_AUTH], folder=folder)
-    remote = authority.issue(REMOTE_USER, usages=[ExtendedKeyUsageOID.CLIENT_AUTH], folder=folder)
-    root = authority.issue("root", usages=[ExtendedKeyUsageOID.CLIENT_AUTH], folder=folder)
+    admin = ca.issue(admin_user(cluster), usages=[ExtendedKeyUsageOID.CLIENT_AUTH], folder=folder)
+    remote = ca.issue(REMOTE_USER, usages=[ExtendedKeyUsageOID.CLIENT_AUTH], folder=folder)
+    root = ca.issue("root", usages=[ExtendedKeyUsageOID.CLIENT_AUTH], folder=folder)
     return ClusterCertificates(server, admin, remote, root)
 
 
 def mesh_secrets(pki: MeshPki, cluster: str, ports: Mapping[str, int]) -> list[KubeObject]:
-    """The Secrets of one cluster.
-
-    Args:
-        pki: the mesh's certificates.
-        cluster: whose Secrets.
-        ports: the NodePort of each cluster's store, by the cluster's name; its own is left out of its settings.
-    """
-    own = pki.clusters[cluster]
+    """Return a cluster's Secrets. `ports` maps each cluster name to the NodePort of its kvstore."""
+    certificates = pki.clusters[cluster]
     remotes = {
         name: EtcdSettings(
             endpoints=(f"https://{mesh_name(name)}:{port}",),
@@ -111,12 +98,12 @@ def mesh_secrets(pki: MeshPki, cluster: str, ports: Mapping[str, int]) -> list[K
         for name, port in ports.items()
         if name != cluster
     }
-    authority = {"ca.crt": pki.authority.certificate.read_bytes(), "ca.key": pki.authority.key.read_bytes()}
+    ca_data = {"ca.crt": pki.authority.certificate.read_bytes(), "ca.key": pki.authority.key.read_bytes()}
     return [
-        _secret(CA_SECRET, authority),
-        _tls_secret(SERVER_SECRET, pki.authority.certificate, own.server),
-        _tls_secret(ADMIN_SECRET, pki.authority.certificate, own.admin),
-        _tls_secret(REMOTE_SECRET, pki.authority.certificate, own.remote),
+        _secret(CA_SECRET, ca_data),
+        _tls_secret(SERVER_SECRET, pki.authority.certificate, certificates.server),
+        _tls_secret(ADMIN_SECRET, pki.authority.certificate, certificates.admin),
+        _tls_secret(REMOTE_SECRET, pki.authority.certificate, certificates.remote),
         _secret(CLUSTERMESH_SECRET, remotes),
     ]
 

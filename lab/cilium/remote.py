@@ -1,7 +1,7 @@
-"""An agent's view of another cluster: the connection to its store, and what was learnt through it.
+"""Connect an agent to a remote cluster's kvstore and cache its nodes, endpoints, identities and services.
 
-What was learnt stays when the store goes away: traffic to pods that are known goes on. Once the store is back, it
-counts only when it says that it is complete: one that has just been born must not look like a cluster without nodes.
+The cache survives a kvstore outage, so traffic to known pods continues. After a reconnect it is replaced only once the
+sync canaries exist, so that a newly started, empty kvstore is not mistaken for a cluster without nodes.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ ALL_SYNCED = RemoteSync(nodes=True, endpoints=True, identities=True, services=Tr
 
 @dataclass(frozen=True)
 class Access:
-    """Where a store is, and what to show there."""
+    """The endpoint and TLS credentials of a kvstore."""
 
     target: Target
     tls: Tls
 
 
 class Knowledge:
-    """What is known of one cluster, kept by the store's own keys, so that nothing counts twice."""
+    """The decoded state of one remote cluster, by kvstore key."""
 
     def __init__(self) -> None:
         self.nodes: dict[str, NodeEntry] = {}
@@ -49,20 +49,20 @@ class Knowledge:
         self.services: dict[str, StoredService] = {}
 
     def take(self, changes: Iterable[StoreChange]) -> None:
-        """Take note of changes; what cannot be understood is logged and left out."""
+        """Apply watch events. Malformed values are logged and skipped."""
         for change in changes:
             try:
                 self._take(change)
             except (ValueError, KeyError, TypeError, AttributeError) as error:
-                log.warning("key %s is not understood: %r", change.key, error)
+                log.warning("cannot decode key %s: %r", change.key, error)
 
-    def replace(self, listed: Range) -> None:
-        """Take a full list in the place of everything that was known."""
-        fresh = {row.key for row in listed.items}
-        for known in (self.nodes, self.endpoints, self.identities, self.services):
-            for key in known.keys() - fresh:
-                del known[key]
-        self.take(StoreChange(row.key, row.value) for row in listed.items)
+    def replace(self, result: Range) -> None:
+        """Replace the cache with the result of a full list."""
+        current_keys = {row.key for row in result.items}
+        for cache in (self.nodes, self.endpoints, self.identities, self.services):
+            for key in cache.keys() - current_keys:
+                del cache[key]
+        self.take(StoreChange(row.key, row.value) for row in result.items)
 
     def _take(self, change: StoreChange) -> None:
         key, value = change.key, change.value
@@ -71,21 +71,21 @@ class Knowledge:
         elif key.startswith(keys.ADDRESSES + "/"):
             _set(self.endpoints, key, keys.read_endpoint(value) if value is not None else None)
         elif key.startswith(keys.IDENTITIES + "/id/"):
-            number = int(key.rsplit("/", 1)[1])
-            _set(self.identities, key, (number, keys.read_identity(value)) if value is not None else None)
+            identity = int(key.rsplit("/", 1)[1])
+            _set(self.identities, key, (identity, keys.read_identity(value)) if value is not None else None)
         elif key.startswith(keys.SERVICES + "/"):
             _set(self.services, key, keys.read_service(value) if value is not None else None)
 
 
 class RemoteCluster:
-    """One agent's connection to one cluster's store.
+    """One agent's connection to one remote kvstore.
 
     Args:
-        owner: the node whose agent it is, for the log.
-        name: the cluster, as the settings name it.
-        access: says how to reach the store, by the settings as they are now; raises EtcdError when they are no good.
-        accept: raises RefusedError when a cluster of that id must not be joined.
-        changed: called whenever something was learnt or forgotten.
+        owner: the agent's node name, for logging.
+        name: the remote cluster's name.
+        access: returns the current endpoint and credentials; raises EtcdError if the configuration is invalid.
+        accept: validates the remote cluster's ID; raises EtcdRequestError to reject it.
+        changed: called whenever the cache or the sync status changes.
     """
 
     def __init__(
@@ -109,36 +109,36 @@ class RemoteCluster:
 
     @property
     def state(self) -> RemoteState:
-        """The connection as it is now."""
-        known = self.knowledge
+        """The current connection status and resource counts."""
+        cache = self.knowledge
         return replace(
             self._state,
-            nodes=len(known.nodes),
-            endpoints=len(known.endpoints),
-            identities=len(known.identities),
-            services=len(known.services),
+            nodes=len(cache.nodes),
+            endpoints=len(cache.endpoints),
+            identities=len(cache.identities),
+            services=len(cache.services),
         )
 
     def reconnect(self) -> None:
-        """End the connection, so that it is made anew by the settings as they are now."""
+        """Close the connection, so that `run` reconnects with the current configuration."""
         self._outdated = True
         if self._client is not None:
             self._client.close()
 
     def leave(self) -> None:
-        """End `run` for whoever cancels it: up to Python 3.11 a wait with a limit may lose a cancellation."""
+        """Make `run` return. Cancelling is not enough: up to Python 3.11, `asyncio.wait_for` can swallow it."""
         self._left = True
         self.reconnect()
 
     async def run(self) -> None:
-        """Connect, learn, follow, and connect again, until cancelled."""
+        """Connect, list and watch until cancelled, reconnecting after errors."""
         backoff = Backoff(RETRY_FIRST_S, RETRY_MOST_S)
         while not self._left:
             try:
                 self._outdated = False
                 access = self._access()
                 async with await EtcdClient.connect(access.target, access.tls) as client:
-                    if self._outdated:  # changed while this one was made
+                    if self._outdated:  # the configuration changed while connecting
                         continue
                     self._client = client
                     await self._follow(client, backoff)
@@ -155,18 +155,18 @@ class RemoteCluster:
         self._state = replace(self._state, ready=True, last_error="")
         self._changed()
         if config.synced_canaries:
-            wanted = {keys.synced_key(self.name, kind) for kind in keys.LISTS}
-            await _await_keys(client, keys.synced_prefix(self.name), wanted)
-        listed = await client.get_prefix(keys.STATE)
-        self.knowledge.replace(listed)
-        self._state = replace(self._state, synced=ALL_SYNCED, status=_good_status(listed.cluster))
+            canaries = {keys.synced_key(self.name, kind) for kind in keys.LISTS}
+            await _await_keys(client, keys.synced_prefix(self.name), canaries)
+        result = await client.get_prefix(keys.STATE)
+        self.knowledge.replace(result)
+        self._state = replace(self._state, synced=ALL_SYNCED, status=_good_status(result.cluster))
         self._changed()
-        log.info("%s: cluster %s is followed: %d nodes", self._owner, self.name, len(self.knowledge.nodes))
+        log.info("%s: cluster %s synced: %d nodes", self._owner, self.name, len(self.knowledge.nodes))
         backoff.reset()
         check = asyncio.create_task(self._check_quorum(client))
         try:
             watched = (keys.STATE, keys.config_key(self.name))
-            async with aclosing(client.watch(watched, listed.revision + 1)) as changes:
+            async with aclosing(client.watch(watched, result.revision + 1)) as changes:
                 async for change in changes:
                     self._take(change)
         finally:
@@ -179,19 +179,19 @@ class RemoteCluster:
         try:
             config = keys.read_config(value)
         except (ValueError, TypeError) as error:
-            raise RefusedError(f"{key} is not understood: {error}") from error
-        told = RemoteConfig(True, True, config.cluster_id, sync_canaries=config.synced_canaries)
-        self._state = replace(self._state, config=told)
+            raise RefusedError(f"cannot decode {key}: {error}") from error
+        retrieved = RemoteConfig(True, True, config.cluster_id, sync_canaries=config.synced_canaries)
+        self._state = replace(self._state, config=retrieved)
         return config
 
     def _take(self, changes: tuple[StoreChange, ...]) -> None:
         if any(change.key == keys.config_key(self.name) for change in changes):
-            raise RefusedError(f"cluster {self.name} has changed its settings")
+            raise RefusedError(f"cluster {self.name} changed its configuration")
         self.knowledge.take(changes)
         self._changed()
 
     async def _check_quorum(self, client: EtcdClient) -> None:
-        """A store that stands but does not answer is no store: end its connection, and so what waits for it."""
+        """Close the connection, and so end the watch, if etcd stays connected but stops responding."""
         while True:
             await asyncio.sleep(QUORUM_CHECK_S)
             try:
@@ -216,50 +216,46 @@ class RemoteCluster:
 
 
 class ClusterIds:
-    """The ids of the clusters that an agent has joined: no two may have the same, for identities carry them."""
+    """Tracks the IDs of connected clusters. They must be unique, because numeric identities embed them."""
 
-    def __init__(self, name: str, own: int) -> None:
+    def __init__(self, name: str, local_id: int) -> None:
         self._own_name = name
-        self._own = own
+        self._own = local_id
         self._taken: dict[int, str] = {}
 
     def accept(self, name: str, config: StoredConfig) -> None:
-        """Take a cluster's id for it.
-
-        Raises:
-            RefusedError: the id is another cluster's, or none.
-        """
-        number = config.cluster_id
-        if not number:
+        """Reserve a cluster's ID. Raises EtcdRequestError if it is unset or belongs to another cluster."""
+        cluster_id = config.cluster_id
+        if not cluster_id:
             raise RefusedError(f"cluster {name} has no cluster id")
-        if number == self._own:
-            raise RefusedError(f"cluster {name} has the cluster id {number}, which is that of {self._own_name} itself")
-        if self._taken.get(number, name) != name:
-            raise RefusedError(f"cluster {name} has the cluster id {number}, which is that of {self._taken[number]}")
+        if cluster_id == self._own:
+            raise RefusedError(f"cluster {name} shares cluster id {cluster_id} with the local cluster {self._own_name}")
+        if self._taken.get(cluster_id, name) != name:
+            raise RefusedError(f"cluster {name} shares cluster id {cluster_id} with {self._taken[cluster_id]}")
         self.release(name)
-        self._taken[number] = name
+        self._taken[cluster_id] = name
 
     def release(self, name: str) -> None:
-        """A cluster is no longer joined."""
-        self._taken = {number: other for number, other in self._taken.items() if other != name}
+        """Release a cluster's ID."""
+        self._taken = {cluster_id: other for cluster_id, other in self._taken.items() if other != name}
 
 
-async def _await_keys(client: EtcdClient, prefix: str, wanted: set[str]) -> Mapping[str, bytes]:
-    """The wanted keys below a prefix, once all of them are there."""
-    listed = await client.get_prefix(prefix)
-    found = {row.key: row.value for row in listed.items}
-    if wanted <= found.keys():
-        return found
-    async with aclosing(client.watch([prefix], listed.revision + 1)) as changes:
+async def _await_keys(client: EtcdClient, prefix: str, required: set[str]) -> Mapping[str, bytes]:
+    """Wait until all required keys exist, and return the keys and values under the prefix."""
+    result = await client.get_prefix(prefix)
+    values = {row.key: row.value for row in result.items}
+    if required <= values.keys():
+        return values
+    async with aclosing(client.watch([prefix], result.revision + 1)) as changes:
         async for batch in changes:
             for change in batch:
                 if change.value is None:
-                    found.pop(change.key, None)
+                    values.pop(change.key, None)
                 else:
-                    found[change.key] = change.value
-            if wanted <= found.keys():
-                return found
-    raise AssertionError("a watch ends by an error only")
+                    values[change.key] = change.value
+            if required <= values.keys():
+                return values
+    raise AssertionError("a watch can only end with an error")
 
 
 def _set(known: dict[str, _Value], key: str, value: _Value | None) -> None:

@@ -1,7 +1,6 @@
-"""Cilium's side of a new cluster: the kinds it registers, its settings, its nodes, and what runs of it.
+"""Build the initial Cilium objects of a lab cluster: CRDs, cilium-config, CiliumNodes and workloads.
 
-Names and fields are those that the chart of Cilium 1.16 writes for clusters in a mesh. The
-Secrets are made with the mesh's certificates, in `lab.cilium.pki`.
+Names and fields follow the Cilium 1.16 Helm chart with Cluster Mesh enabled. `lab.cilium.pki` builds the Secrets.
 """
 
 from __future__ import annotations
@@ -52,7 +51,7 @@ _NAMESPACED_KINDS = {
     "ciliumnodeconfigs": ("v2", "CiliumNodeConfig"),
 }
 _POLICIES = {"CiliumClusterwideNetworkPolicy": ("ccnp",), "CiliumNetworkPolicy": ("cnp", "ciliumnp")}
-"""The kinds of policies, with their short names."""
+"""The policy kinds and their short names."""
 
 _WITH_STATUS = frozenset({*_POLICIES, "CiliumNode"})
 
@@ -60,7 +59,7 @@ _K3S_ARGUMENTS = ("server", "--flannel-backend", "none", "--disable-network-poli
 
 
 def kinds() -> list[KubeObject]:
-    """The CustomResourceDefinitions of `cilium.io`."""
+    """Return the CRDs of `cilium.io`."""
     return [
         custom_kind(
             GROUP,
@@ -78,18 +77,18 @@ def kinds() -> list[KubeObject]:
 
 
 def namespaces() -> tuple[str, ...]:
-    """Cilium lives in kube-system, which is there."""
+    """Return no namespaces: Cilium runs in kube-system."""
     return ()
 
 
 def node_labels(_node: LabNode) -> dict[str, str]:
-    """What k3s notes on the Node object of a server."""
+    """Return the labels that k3s sets on a server node."""
     roles = {f"node-role.kubernetes.io/{role}": "true" for role in ("control-plane", "etcd", "master")}
     return roles | {"node.kubernetes.io/instance-type": "k3s"}
 
 
 def node_annotations(_region: LabRegion, node: LabNode) -> dict[str, str]:
-    """What k3s and its embedded etcd note on the Node object of a server."""
+    """Return the annotations that k3s and its embedded etcd set on a server node."""
     return {
         "etcd.k3s.cattle.io/local-snapshots-timestamp": "",
         "etcd.k3s.cattle.io/node-address": str(node.address),
@@ -101,13 +100,13 @@ def node_annotations(_region: LabRegion, node: LabNode) -> dict[str, str]:
 
 
 def node_conditions(_node: LabNode) -> list[KubeObject]:
-    """The condition in which k3s says that the node's embedded etcd has a vote."""
+    """Return the condition by which k3s reports a voting member of its embedded etcd."""
     message = "Node is a voting member of the etcd cluster"
     return [{"type": "EtcdIsVoter", "status": "True", "reason": "MemberNotLearner", "message": message}]
 
 
 def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
-    """Cilium's settings, a CiliumNode for each node, with the pod CIDR that the operator would give it, and policy."""
+    """Return cilium-config, the CiliumNodes with preallocated pod CIDRs, and the isolation policy."""
     policy = isolation_policy(topology, region)
     return [
         config_map(NAMESPACE, "cilium-config", settings(region)),
@@ -117,7 +116,7 @@ def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
 
 
 def settings(region: LabRegion) -> dict[str, str]:
-    """The content of cilium-config."""
+    """Return the data of cilium-config."""
     return {
         "agent-health-port": "9879",
         "agent-not-ready-taint-key": "node.cilium.io/agent-not-ready",
@@ -153,7 +152,7 @@ def settings(region: LabRegion) -> dict[str, str]:
 def cilium_node(
     name: str, address: IPv4Address, pod_cidr: IPv4Network | None = None, router: IPv4Address | None = None
 ) -> KubeObject:
-    """The CiliumNode of a node, with its pod CIDR and its own address in it once it has them."""
+    """Build a CiliumNode. `address` is its InternalIP and `router` its CiliumInternalIP."""
     addresses = [{"type": "InternalIP", "ip": str(address)}]
     if router is not None:
         addresses.append({"type": "CiliumInternalIP", "ip": str(router)})
@@ -173,7 +172,7 @@ def cilium_node(
 
 
 def workloads(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
-    """Agents, operator and clustermesh API server, with their pods, and the Service of the latter."""
+    """Return the agent, operator and clustermesh-apiserver workloads with their pods, and the kvstore's Service."""
     return [
         *daemon_set(region, _agent(topology, region)),
         *deployment(region, _operator(), region.nodes[:1]),
@@ -183,7 +182,7 @@ def workloads(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
 
 
 def service_accounts() -> tuple[tuple[str, str], ...]:
-    """Namespace and name of the accounts that Cilium's pods use."""
+    """Return (namespace, name) of Cilium's ServiceAccounts."""
     return tuple((NAMESPACE, name) for name in ("cilium", "cilium-operator", STORE))
 
 

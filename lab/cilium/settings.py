@@ -1,7 +1,6 @@
-"""How an agent is told to reach another cluster's store: a file for each remote cluster, named like the cluster.
+"""Read and write the etcd client configuration files in /var/lib/cilium/clustermesh, one per remote cluster.
 
-The file is an etcd client's configuration in YAML. The lab writes and reads the few keys that Cilium uses, as JSON-like
-scalars, without a YAML library: `cilium-dbg` reads the same files and has only the standard library.
+Each file is named after its cluster. Only the few YAML keys that Cilium uses are supported.
 """
 
 from __future__ import annotations
@@ -13,22 +12,22 @@ from pathlib import Path, PurePosixPath
 from urllib.parse import urlsplit
 
 FOLDER = PurePosixPath("/var/lib/cilium/clustermesh")
-"""Where the files are, on a node and in the agent's pod."""
+"""The same path on the node and in the agent's pod."""
 
 
 class SettingsError(Exception):
-    """The file does not say how to reach a store; the text says what is missing or wrong."""
+    """An etcd client configuration is invalid."""
 
 
 @dataclass(frozen=True)
 class EtcdSettings:
-    """How to reach a store.
+    """An etcd client configuration.
 
     Attributes:
-        endpoints: URLs, "https://crdb-cilium-westus.mesh.cilium.io:32380".
-        ca: file with the authorities that the store's certificate must lead to.
-        certificate: file with the client's certificate, None to show none.
-        key: file with its key.
+        endpoints: URLs such as "https://crdb-cilium-westus.mesh.cilium.io:32380".
+        ca: the CA bundle that verifies the server.
+        certificate: the client certificate, or None to present none.
+        key: the client's private key.
     """
 
     endpoints: tuple[str, ...]
@@ -37,7 +36,7 @@ class EtcdSettings:
     key: PurePosixPath | None = None
 
     def to_yaml(self) -> str:
-        """The text of the file."""
+        """Return the contents of the file."""
         files = {"trusted-ca-file": self.ca, "key-file": self.key, "cert-file": self.certificate}
         return "\n".join(
             [
@@ -50,10 +49,10 @@ class EtcdSettings:
 
 
 def read_settings(text: str) -> EtcdSettings:
-    """Read what `EtcdSettings.to_yaml` writes, or the Cilium chart.
+    """Parse a file written by `EtcdSettings.to_yaml` or the Cilium Helm chart.
 
     Raises:
-        SettingsError: no endpoint is named, or one is no URL with a host and a port.
+        SettingsError: there is no endpoint, or an endpoint is not a URL with a host and a port.
     """
     endpoints: list[str] = []
     scalars: dict[str, PurePosixPath] = {}
@@ -63,7 +62,7 @@ def read_settings(text: str) -> EtcdSettings:
         elif (pair := re.match(r"([a-z-]+):\s*(\S+)\s*$", line)) and pair[2] != "[]":
             scalars[pair[1]] = PurePosixPath(_unquoted(pair[2]))
     if not endpoints:
-        raise SettingsError("no endpoints are named")
+        raise SettingsError("no endpoints are configured")
     for endpoint in endpoints:
         split_endpoint(endpoint)
     return EtcdSettings(
@@ -72,29 +71,25 @@ def read_settings(text: str) -> EtcdSettings:
 
 
 def split_endpoint(endpoint: str) -> tuple[str, str, int]:
-    """Scheme, host and port of an endpoint.
-
-    Raises:
-        SettingsError: it is no such URL.
-    """
+    """Split an endpoint URL into (scheme, host, port). Raises SettingsError if it is invalid."""
     url = urlsplit(endpoint)
     try:
         port = url.port
     except ValueError:
         port = None
     if url.scheme not in ("http", "https") or not url.hostname or not port:
-        raise SettingsError(f"the endpoint {endpoint!r} is no URL like https://NAME:PORT")
+        raise SettingsError(f"invalid endpoint {endpoint!r}: expected https://HOST:PORT")
     return url.scheme, url.hostname, port
 
 
 def configured_clusters(folder: Path) -> Mapping[str, str]:
-    """The remote clusters that a folder names: the text of each file that names endpoints, by the file's name."""
-    found = {}
+    """Return the contents of each etcd configuration file in a directory, by cluster name."""
+    configs = {}
     if folder.is_dir():
         for path in sorted(folder.iterdir()):
             if path.is_file() and b"endpoints:" in (content := path.read_bytes()):
-                found[path.name] = content.decode(errors="replace")
-    return found
+                configs[path.name] = content.decode(errors="replace")
+    return configs
 
 
 def _unquoted(text: str) -> str:

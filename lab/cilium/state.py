@@ -1,8 +1,4 @@
-"""What a node's Cilium agent knows and tells: plain data, from which `cilium-dbg` renders its answers.
-
-An `AgentState` is a picture of one moment. It is made by the agent from live kernel, store and API state, and turned
-into text and JSON by pure functions (`lab.cilium.dbg`).
-"""
+"""Define the snapshot of a Cilium agent's state that `lab.cilium.dbg` renders as text and JSON."""
 
 from __future__ import annotations
 
@@ -14,13 +10,13 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
 NEVER = datetime(1, 1, 1, tzinfo=UTC)
-"""How the agent writes a time that has not been: the zero of Go's clock."""
+"""Go's zero time, which the agent reports for an event that has not occurred."""
 
 HOST, WORLD, HEALTH, REMOTE_NODE = 1, 2, 4, 6
 """Reserved identities."""
 
 Labels = tuple[str, ...]
-"""Labels as Cilium writes them, sorted: "k8s:app=web", "reserved:host"."""
+"""Sorted labels in Cilium's notation: "k8s:app=web", "reserved:host"."""
 
 RESERVED_LABELS: dict[int, Labels] = {
     1: ("reserved:host",),
@@ -35,7 +31,7 @@ RESERVED_LABELS: dict[int, Labels] = {
 
 
 class NodeSource(str, Enum):
-    """Where an agent has learnt of a node."""
+    """The source from which an agent learned a node."""
 
     LOCAL = "local"
     CUSTOM_RESOURCE = "custom-resource"
@@ -44,7 +40,7 @@ class NodeSource(str, Enum):
 
 @dataclass(frozen=True, order=True)
 class TunnelEntry:
-    """An entry of the tunnel map: packets for `prefix` go, encapsulated, to the node with that address."""
+    """A tunnel map entry: packets for `prefix` are encapsulated to the node IP `endpoint`."""
 
     prefix: IPv4Network
     endpoint: IPv4Address
@@ -52,15 +48,12 @@ class TunnelEntry:
 
 @dataclass(frozen=True)
 class NodeEntry:
-    """A node that the agent knows of.
+    """A local or remote node.
 
     Attributes:
-        cluster: name of its cluster.
-        cluster_id: the id of that cluster.
         address: its InternalIP.
-        pod_cidr: its block.
         router: its CiliumInternalIP.
-        health: the address of its health endpoint, None when it has none.
+        health: the IP of its health endpoint, if it has one.
     """
 
     cluster: str
@@ -75,7 +68,7 @@ class NodeEntry:
 
 @dataclass(frozen=True)
 class IpcacheEntry:
-    """What the agent knows of an address: whose identity it has, and the tunnel endpoint in front of it, if any."""
+    """The security identity of a prefix, and its tunnel endpoint if it has one."""
 
     prefix: IPv4Network
     identity: int
@@ -93,11 +86,7 @@ class IdentityEntry:
 
 @dataclass(frozen=True)
 class EndpointEntry:
-    """A local pod.
-
-    Attributes:
-        policed: policy is enforced on what it receives, and on what it sends.
-    """
+    """A local pod. `enforcement` has the (ingress, egress) policy enforcement flags."""
 
     id: int
     namespace: str
@@ -113,12 +102,12 @@ class EndpointEntry:
 
 @dataclass(frozen=True)
 class PolicyEntry:
-    """A policy that the agent has taken.
+    """An imported policy.
 
     Attributes:
         kind: "cnp", "ccnp" or "knp".
-        namespace: "" for a policy of the whole cluster.
-        specs: as in the API object.
+        namespace: "" for a cluster-wide policy.
+        specs: the unparsed specs of the API object.
     """
 
     kind: str
@@ -130,12 +119,7 @@ class PolicyEntry:
 
 @dataclass(frozen=True)
 class Backend:
-    """A backend of one port of a service, and the cluster that it is in.
-
-    Attributes:
-        name: of the port, "" where it has none.
-        protocol: "TCP", "UDP" or "SCTP".
-    """
+    """A backend of one service port. `name` is the port name or ""; `protocol` is "TCP", "UDP" or "SCTP"."""
 
     address: IPv4Address
     port: int
@@ -161,7 +145,7 @@ class ServiceEntry:
 
 @dataclass(frozen=True)
 class RemoteSync:
-    """Which of a remote store's lists have arrived in full, at least once."""
+    """The resource types of a remote cluster that have completed their initial sync."""
 
     nodes: bool = False
     endpoints: bool = False
@@ -170,13 +154,13 @@ class RemoteSync:
 
     @property
     def complete(self) -> bool:
-        """All of them have."""
+        """Whether all resource types have synced."""
         return self.nodes and self.endpoints and self.identities and self.services
 
 
 @dataclass(frozen=True)
 class RemoteConfig:
-    """What the agent knows of a remote cluster's own settings (the key cilium/cluster-config/NAME)."""
+    """The status of a remote cluster's configuration (the key cilium/cluster-config/NAME)."""
 
     required: bool
     retrieved: bool
@@ -188,16 +172,15 @@ class RemoteConfig:
 
 @dataclass(frozen=True)
 class RemoteState:
-    """The connection to one remote cluster's store.
+    """The status of the connection to one remote kvstore.
 
     Attributes:
-        connected: there is a connection to the store.
-        ready: there is, and the remote cluster's settings were read and accepted.
-        status: the connection in the agent's words.
-        config: None until it was asked for.
-        failures: how often the connection could not be made or was lost.
-        last_failure: NEVER when there was none.
-        last_error: the reason of the last failure, "" when all is well.
+        ready: connected, and the cluster's configuration was retrieved and accepted.
+        status: the message that `cilium-dbg status` prints.
+        config: None until it is first requested.
+        failures: the number of failed or lost connections.
+        last_failure: NEVER if there was none.
+        last_error: the reason for the last failure, or "" once ready.
     """
 
     name: str
@@ -217,7 +200,7 @@ class RemoteState:
 
 @dataclass(frozen=True)
 class PathHealth:
-    """One probe. `status` is empty for an answer, else the error."""
+    """The result of one probe. `status` is the error, or "" on success."""
 
     status: str
     latency_ns: int = 0
@@ -226,7 +209,7 @@ class PathHealth:
 
 @dataclass(frozen=True)
 class AddressHealth:
-    """The probes of one address."""
+    """The ICMP and HTTP probe results for one address."""
 
     address: IPv4Address
     icmp: PathHealth
@@ -235,7 +218,7 @@ class AddressHealth:
 
 @dataclass(frozen=True)
 class NodeHealth:
-    """Whether a node, and its health endpoint where it has one, answer this node's probes."""
+    """The probe results for a node and, if it has one, its health endpoint."""
 
     name: str
     host: AddressHealth
@@ -243,7 +226,7 @@ class NodeHealth:
 
     @property
     def reachable(self) -> bool:
-        """The node answers both ICMP and HTTP, and so does its health endpoint."""
+        """Whether all ICMP and HTTP probes succeeded."""
         return all(
             not path.icmp.status and not path.http.status for path in (self.host, self.endpoint) if path is not None
         )
@@ -270,15 +253,15 @@ class ControllerState:
 
 @dataclass(frozen=True)
 class AgentState:
-    """Everything that `cilium-dbg` can ask the agent of a node.
+    """A snapshot of everything that `cilium-dbg` can report.
 
     Attributes:
-        version: the version in the tag of the pod's image, "1.16.5".
-        settings: the ConfigMap cilium-config, as it was when the agent started.
-        allocated: addresses of the node's block that are in use, with their owners ("kube-system/coredns-x", "router").
-        kubernetes_error: why the API server does not answer, "" when it does.
+        version: from the pod's image tag, such as "1.16.5".
+        settings: the data of cilium-config when the agent started.
+        allocated: (IP, owner) for each allocation in the pod CIDR; owners look like "kube-system/coredns-x" or
+            "router".
+        kubernetes_error: the error of the API server check, or "".
         tunnels: the tunnel map, read from the kernel.
-        policy_revision: counts the changes of the policies that the agent has seen.
     """
 
     version: str
@@ -306,11 +289,11 @@ class AgentState:
 
     @property
     def minor(self) -> tuple[int, int]:
-        """The version's first two numbers: (1, 16)."""
+        """The agent's (major, minor) version."""
         return minor_version(self.version)
 
 
 def minor_version(version: str) -> tuple[int, int]:
-    """The first two numbers of a version: (1, 16) of "1.16.5"."""
+    """Return (major, minor) of a version: (1, 16) for "1.16.5"."""
     major, minor = version.split(".")[:2]
     return int(major), int(minor)

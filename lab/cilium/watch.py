@@ -1,4 +1,4 @@
-"""One cluster's objects that Cilium looks at, kept current by one identity's watches."""
+"""Watch and cache the Kubernetes resources that Cilium uses in one cluster."""
 
 from __future__ import annotations
 
@@ -27,14 +27,11 @@ CILIUM_CLUSTER_POLICIES = Resource(
 NETWORK_POLICIES = Resource("networking.k8s.io", "v1", "networkpolicies", "NetworkPolicy")
 
 NAMESPACE = "kube-system"
-"""Where Cilium is installed."""
-
 CONFIG = "cilium-config"
-"""The ConfigMap with its settings."""
 
 
 class ClusterWatch:
-    """One cluster's objects. The kubelets' and the operator's code may read the same reflectors."""
+    """One cluster's reflectors, shared by its agents, CNI plugin and operator."""
 
     def __init__(self, client: ApiClient) -> None:
         self.client = client
@@ -67,7 +64,7 @@ class ClusterWatch:
 
     @property
     def meant_by_policy(self) -> tuple[Reflector, ...]:
-        """Policies, and what says which addresses they mean."""
+        """The reflectors of policies, and of the resources that their selectors resolve against."""
         return (
             self.policies,
             self.cluster_policies,
@@ -85,5 +82,5 @@ class ClusterWatch:
                 tasks.create_task(reflector.run())
 
     async def synced(self) -> None:
-        """Wait for the first list of everything."""
+        """Wait for the initial list of every resource."""
         await synced(*self._all)

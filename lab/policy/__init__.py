@@ -1,5 +1,5 @@
-"""Policy in the lab: what a CNI's policy engine makes of the objects, and nftables that enforce it on the nodes.
+"""Enforce network policy on lab nodes with nftables, for any CNI.
 
-Each CNI's package translates its own objects into `rules`; `table` writes them as nftables. Nothing here is shared with
-`analysis.policy`, so that one cannot hide the other's mistakes.
+Each CNI package compiles its policies to the types in `rules`, and `table` renders those. No code is shared with
+`analysis.policy`, so that a bug in one cannot mask a bug in the other.
 """

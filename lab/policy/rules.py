@@ -1,4 +1,4 @@
-"""What policy comes to for the pods of one node: rules in order, with addresses in place of selectors."""
+"""Define the CNI-independent form of compiled policy: ordered per-pod rules that match on IP addresses."""
 
 from __future__ import annotations
 
@@ -8,27 +8,24 @@ from ipaddress import IPv4Address, IPv4Network
 
 
 class Action(str, Enum):
-    """What a rule does with a packet that it matches."""
+    """The verdict for a matching packet."""
 
     ACCEPT = "accept"
     DROP = "drop"
     PASS = "pass"  # noqa: S105 - a verdict
-    """Leave it to the chain that comes next (Calico's tiers)."""
+    """Continue with the next chain, as between Calico tiers."""
 
 
 @dataclass(frozen=True)
 class Match:
-    """Which packets a rule is about; everything that is named must hold.
+    """The match criteria of a rule. All must match; None matches anything and an empty collection nothing.
+
+    The `not_` fields list exclusions.
 
     Attributes:
-        peers: addresses at the other end; None for any, empty for none.
-        not_peers: addresses at the other end that are left out.
-        protocol: "tcp", "udp", "sctp", "icmp", or a protocol's number as text; None for any.
-        not_protocol: a protocol that is left out.
-        ports: destination ports, first and last; None for any, empty for none.
-        not_ports: destination ports that are left out.
-        source_ports: likewise, of the source.
-        icmp_type: the ICMP type; None for any. `icmp_code` likewise.
+        peers: source CIDRs for ingress, destination CIDRs for egress.
+        protocol: "tcp", "udp", "sctp", "icmp" or a protocol number as a string.
+        ports: inclusive (first, last) ranges of destination ports.
     """
 
     peers: frozenset[IPv4Network] | None = None
@@ -44,7 +41,7 @@ class Match:
 
 @dataclass(frozen=True)
 class Rule:
-    """A rule with the name of the policy that it is from, for those who look at the node."""
+    """A packet filter rule. `comment` names the originating policy in `nft list` output."""
 
     action: Action
     match: Match
@@ -53,10 +50,9 @@ class Rule:
 
 @dataclass(frozen=True)
 class Chain:
-    """The rules of one direction: the first that matches decides, and `otherwise` when none does.
+    """The rules of one direction. The first match wins, and `default_action` applies if there is none.
 
-    Attributes:
-        then: the chain that PASS leads to; None where PASS comes to ACCEPT.
+    PASS continues with `next_chain`, or accepts if that is None.
     """
 
     rules: tuple[Rule, ...]
@@ -66,11 +62,11 @@ class Chain:
 
 @dataclass(frozen=True)
 class PolicedPod:
-    """A pod on the node that policy has something to say about.
+    """The compiled policy of one pod.
 
     Attributes:
-        device: the node's end of its veth pair.
-        ingress: None where nothing polices that direction; `egress` likewise.
+        device: the host-side veth.
+        ingress: None if no policy is enforced in that direction; likewise `egress`.
     """
 
     device: str

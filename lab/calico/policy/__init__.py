@@ -1,1 +1,1 @@
-"""Felix' policy: Calico's and Kubernetes' policy objects, what they come to on each node, and who applies that."""
+"""Simulate Felix's policy engine: parse Calico and Kubernetes network policies and enforce them on each node."""

@@ -1,4 +1,4 @@
-"""Pods as Calico's policy knows them: addresses, ports, and labels of their own and inherited ones."""
+"""Convert pods to Calico workload endpoints: IP, named ports, and labels including inherited ones."""
 
 from __future__ import annotations
 
@@ -23,19 +23,16 @@ _FINISHED = ("Succeeded", "Failed")
 def endpoints(
     pods: Iterable[KubeObject], namespaces: Iterable[KubeObject], accounts: Iterable[KubeObject]
 ) -> Iterator[tuple[KubeObject, Known]]:
-    """The pods of a cluster that are endpoints, each with what rules know of it.
-
-    A pod in its node's network is none, nor is one without an address or one that has ended.
-    """
-    by_namespace = {each["metadata"]["name"]: inherited(NAMESPACE_PREFIX, each) for each in namespaces}
+    """Yield (pod, endpoint) for each pod that is a workload endpoint."""
+    by_namespace = {obj["metadata"]["name"]: inherited(NAMESPACE_PREFIX, obj) for obj in namespaces}
     by_account = {
-        (each["metadata"]["namespace"], each["metadata"]["name"]): inherited(ACCOUNT_PREFIX, each) for each in accounts
+        (obj["metadata"]["namespace"], obj["metadata"]["name"]): inherited(ACCOUNT_PREFIX, obj) for obj in accounts
     }
     for pod in pods:
         if not is_endpoint(pod):
             continue
         namespace, account = pod["metadata"]["namespace"], pod["spec"].get("serviceAccountName", "")
-        known = Known(
+        endpoint = Known(
             nets=(IPv4Network(pod["status"]["podIP"]),),
             labels={
                 **by_namespace.get(namespace, {}),
@@ -44,11 +41,11 @@ def endpoints(
             },
             ports=tuple(_ports(pod)),
         )
-        yield pod, known
+        yield pod, endpoint
 
 
 def is_endpoint(pod: KubeObject) -> bool:
-    """Whether policy has anything to do with the pod."""
+    """Return whether policy applies to a pod: it is scheduled, has an IP on the pod network and has not terminated."""
     status = pod.get("status") or {}
     return (
         not pod["spec"].get("hostNetwork")
@@ -59,23 +56,23 @@ def is_endpoint(pod: KubeObject) -> bool:
 
 
 def what_matters(pod: KubeObject) -> object:
-    """What policy depends on of all that changes in a pod."""
+    """Return the mutable pod fields that affect policy, for change detection."""
     address = pod["status"].get("podIP") if is_endpoint(pod) else None
     return address, pod["metadata"].get("labels"), pod["spec"].get("nodeName")
 
 
 def inherited(prefix: str, owner: KubeObject) -> dict[str, str]:
-    """What pods have from their namespace or their account: its labels and its name, each with a prefix."""
+    """Return the prefixed labels, including the name label, that pods inherit from a Namespace or ServiceAccount."""
     labels = {**(owner["metadata"].get("labels") or {}), NAME_LABEL: owner["metadata"]["name"]}
     return {prefix + key: value for key, value in labels.items()}
 
 
 def _own_labels(pod: KubeObject, namespace: str, account: str) -> dict[str, str]:
-    # What only namespaces and accounts give, a pod cannot claim for itself.
+    # A pod must not be able to forge inherited labels.
     labels = pod["metadata"].get("labels") or {}
-    own = {key: value for key, value in labels.items() if not key.startswith((NAMESPACE_PREFIX, ACCOUNT_PREFIX))}
+    explicit = {key: value for key, value in labels.items() if not key.startswith((NAMESPACE_PREFIX, ACCOUNT_PREFIX))}
     implied = {NAMESPACE_LABEL: namespace, ORCHESTRATOR_LABEL: "k8s", **({ACCOUNT_LABEL: account} if account else {})}
-    return {**own, **implied}
+    return {**explicit, **implied}
 
 
 def _ports(pod: KubeObject) -> Iterator[tuple[str, str, int]]:

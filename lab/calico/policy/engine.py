@@ -1,7 +1,6 @@
-"""Felix' policy of one cluster: watches what is said, and puts what it comes to into the nodes' packet filters.
+"""Watch a cluster's network policies and endpoints, and program each node's nftables policy table.
 
-A node follows while its calico-node runs. When that has stopped the last table stays, as with Felix: nothing opens, and
-nothing changes.
+A node is updated only while its calico-node container runs. As with Felix, the last table stays in force when it stops.
 """
 
 from __future__ import annotations
@@ -54,26 +53,20 @@ log = logging.getLogger(__name__)
 
 TABLE = "ip calico-policy"
 SETTLE_S = 0.1
-"""Pods come in crowds, and each of them changes what the others' rules say."""
+"""Pods start in bursts, and each one changes the rules of the others."""
 
 REST = 4
-"""How many times as long as the last look took the next one is waited for: in a large lab others must get on, too."""
+"""Wait this multiple of the last computation time before the next, so that a large lab does not starve other tasks."""
 
 RETRY_S = 0.5
 ADMITTED_WITHIN_S = 5.0
-"""For how long a new pod waits for its rules, before it does without (`policy_setup_timeout_seconds`)."""
+"""How long a new pod waits for its rules before it is connected without them (`policy_setup_timeout_seconds`)."""
 
 _NOTHING = policy_table(TABLE, ())
 
 
 class PolicyEngine:
-    """What enforces policy on the nodes of one cluster.
-
-    Args:
-        region: whose cluster.
-        client: talks to it as calico-node.
-        remote: what is known of other clusters' pods.
-    """
+    """Enforces policy on the nodes of one cluster. `client` authenticates as calico-node."""
 
     def __init__(self, region: LabRegion, client: ApiClient, remote: RemotePods) -> None:
         self._netns = {node.name: node.netns for node in region.nodes}
@@ -82,9 +75,9 @@ class PolicyEngine:
         self._namespaces = Reflector(client, NAMESPACES)
         self._accounts = Reflector(client, SERVICE_ACCOUNTS)
         self._tiers = Reflector(client, TIERS)
-        self._policies = [Reflector(client, each) for each in (GLOBAL_POLICIES, POLICIES)]
+        self._policies = [Reflector(client, kind) for kind in (GLOBAL_POLICIES, POLICIES)]
         self._kubernetes = Reflector(client, NETWORK_POLICIES)
-        self._sets = [Reflector(client, each) for each in (GLOBAL_SETS, SETS)]
+        self._sets = [Reflector(client, kind) for kind in (GLOBAL_SETS, SETS)]
         self._felix = Reflector(client, FELIX_CONFIGURATIONS)
         self._changed = asyncio.Event()
         self._applied: dict[str, str] = {}
@@ -94,21 +87,21 @@ class PolicyEngine:
         self._waiting: list[asyncio.Future[None]] = []
 
     def has_applied(self, node: str) -> bool:
-        """Whether the node has had its table since the engine began."""
+        """Return whether the node's table has been applied since the engine started."""
         return node in self._applied
 
     async def admit(self, pod: KubeObject, address: IPv4Address) -> None:
-        """Return once the node has the rules of a pod that is about to be connected: it is never open in between.
+        """Wait until a new pod's rules are loaded, so that it is not connected unprotected.
 
-        At once where no policy selects it, and where no Felix runs that would make rules.
+        Return immediately if no policy selects the pod or Felix is not running on its node.
         """
-        to_be = pod | {"status": {**(pod.get("status") or {}), "podIP": str(address)}}
+        pending = pod | {"status": {**(pod.get("status") or {}), "podIP": str(address)}}
         if self._translation is None or pod["spec"]["nodeName"] not in self._running():
             return
-        local = (_local(*each) for each in endpoints([to_be], self._namespaces, self._accounts))
+        local = (_local(*pair) for pair in endpoints([pending], self._namespaces, self._accounts))
         if not any(rules.ingress or rules.egress for rules in map(self._translation.pod, local)):
             return
-        self._admitted[pod["metadata"]["uid"]] = to_be
+        self._admitted[pod["metadata"]["uid"]] = pending
         loaded = asyncio.get_running_loop().create_future()
         self._waiting.append(loaded)
         self._changed.set()
@@ -116,7 +109,7 @@ class PolicyEngine:
             await asyncio.wait_for(loaded, ADMITTED_WITHIN_S)
 
     async def run(self) -> None:
-        """Run until cancelled. The nodes' namespaces must be there."""
+        """Run until cancelled. The nodes' network namespaces must exist."""
         self._pods.add_handler(self._on_pod)
         self._remote.on_change(self._changed.set)
         others = (self._namespaces, self._accounts, self._tiers, self._kubernetes, self._felix)
@@ -128,25 +121,25 @@ class PolicyEngine:
                 tasks.create_task(reflector.run())
             await synced(self._pods, *watched)
             self._changed.set()
-            now, took = asyncio.get_running_loop().time, 0.0
+            now, elapsed = asyncio.get_running_loop().time, 0.0
             while True:
                 await self._changed.wait()
-                await asyncio.sleep(max(SETTLE_S, REST * took))
+                await asyncio.sleep(max(SETTLE_S, REST * elapsed))
                 self._changed.clear()
                 waiting, self._waiting = self._waiting, []
-                began = now()
+                started = now()
                 running = self._running()
                 for node in running.keys() & self._runs.keys():
                     if running[node] != self._runs[node]:
-                        # A Felix that begins anew trusts nothing that it finds.
+                        # A restarted Felix rewrites the whole table.
                         self._applied[node] = ""
                 self._runs |= running
-                wanted = {node: text for node, text in self._tables().items() if node in running}
-                took = now() - began
-                await asyncio.gather(*(self._apply(node, text) for node, text in wanted.items()))
-                for pod in waiting:
-                    if not pod.done():
-                        pod.set_result(None)
+                tables = {node: table for node, table in self._tables().items() if node in running}
+                elapsed = now() - started
+                await asyncio.gather(*(self._apply(node, table) for node, table in tables.items()))
+                for future in waiting:
+                    if not future.done():
+                        future.set_result(None)
 
     def _on_pod(self, change: Change) -> None:
         if change.kind is ChangeKind.DELETED or is_endpoint(change.object):
@@ -154,34 +147,35 @@ class PolicyEngine:
         if change.previous is None or _matters(change.previous) != _matters(change.object):
             self._changed.set()
 
-    async def _apply(self, node: str, text: str) -> None:
-        if self._applied.get(node, _NOTHING) == text:
-            self._applied.setdefault(node, text)
+    async def _apply(self, node: str, table: str) -> None:
+        if self._applied.get(node, _NOTHING) == table:
+            self._applied.setdefault(node, table)
             return
         try:
-            await asyncio.to_thread(kernel.load_rules, self._netns[node], TABLE, text)
+            await asyncio.to_thread(kernel.load_rules, self._netns[node], TABLE, table)
         except kernel.KernelError as error:
-            log.warning("%s: policy: trying again: %s", node, error)
+            log.warning("%s: cannot load the policy table, retrying: %s", node, error)
             asyncio.get_running_loop().call_later(RETRY_S, self._changed.set)
             return
-        self._applied[node] = text
+        self._applied[node] = table
 
     def _running(self) -> dict[str, str]:
-        """The nodes whose calico-node runs, and which run of it that is."""
-        return {pod["spec"]["nodeName"]: run for pod in self._pods if _is_agent(pod) and (run := _run_of(pod))}
+        """Return the ID of the running calico-node container, by node name."""
+        return {
+            pod["spec"]["nodeName"]: container for pod in self._pods if _is_agent(pod) and (container := _run_of(pod))
+        }
 
     def _tables(self) -> dict[str, str]:
-        """Every node's table."""
-        told = (pod for pod in self._pods if pod["metadata"]["uid"] not in self._admitted)
-        local = list(endpoints([*told, *self._admitted.values()], self._namespaces, self._accounts))
-        translation = self._translation = Translation(
+        cached = (pod for pod in self._pods if pod["metadata"]["uid"] not in self._admitted)
+        local = list(endpoints([*cached, *self._admitted.values()], self._namespaces, self._accounts))
+        compiler = self._translation = Translation(
             tiers=standing_tiers() | {tier.name: tier for tier in read_all(read_tier, self._tiers, log.warning)},
             policies=self._all_policies(),
-            known=[*(known for _, known in local), *self._remote, *self._network_sets()],
+            known=[*(endpoint for _, endpoint in local), *self._remote, *self._network_sets()],
         )
         pods: dict[str, list[PolicedPod]] = {node: [] for node in self._netns}
-        for pod, known in local:
-            pods.setdefault(pod["spec"]["nodeName"], []).append(translation.pod(_local(pod, known)))
+        for pod, endpoint in local:
+            pods.setdefault(pod["spec"]["nodeName"], []).append(compiler.pod(_local(pod, endpoint)))
         to_host = self._to_own_node()
         return {node: policy_table(TABLE, pods[node], to_host) for node in self._netns}
 
@@ -191,10 +185,10 @@ class PolicyEngine:
         yield from read_all(read_network_policy, self._kubernetes, log.warning)
 
     def _network_sets(self) -> Iterator[Known]:
-        namespaces = {each["metadata"]["name"]: inherited(NAMESPACE_PREFIX, each) for each in self._namespaces}
+        namespaces = {obj["metadata"]["name"]: inherited(NAMESPACE_PREFIX, obj) for obj in self._namespaces}
         for reflector in self._sets:
-            for found in read_all(read_network_set, reflector, log.warning):
-                yield known_set(found, _of_namespace(found, namespaces))
+            for network_set in read_all(read_network_set, reflector, log.warning):
+                yield known_set(network_set, _of_namespace(network_set, namespaces))
 
     def _to_own_node(self) -> Action:
         configuration = self._felix.get("default") or {}
@@ -206,10 +200,10 @@ def _local(pod: KubeObject, known: Known) -> LocalPod:
     return LocalPod(pod["spec"]["nodeName"], device_name(pod), known.nets[0].network_address, known)
 
 
-def _of_namespace(found: NetworkSet, namespaces: dict[str, dict[str, str]]) -> dict[str, str]:
-    if not found.namespace:
+def _of_namespace(network_set: NetworkSet, namespaces: dict[str, dict[str, str]]) -> dict[str, str]:
+    if not network_set.namespace:
         return {}
-    return {**namespaces.get(found.namespace, {}), NAMESPACE_LABEL: found.namespace}
+    return {**namespaces.get(network_set.namespace, {}), NAMESPACE_LABEL: network_set.namespace}
 
 
 def _matters(pod: KubeObject) -> object:
@@ -222,6 +216,6 @@ def _is_agent(pod: KubeObject) -> bool:
 
 
 def _run_of(pod: KubeObject) -> str:
-    """The id of the pod's container that runs, "" when none does."""
+    """Return the ID of the pod's running container, or ""."""
     statuses = (pod.get("status") or {}).get("containerStatuses") or ()
-    return next((each.get("containerID", "") for each in statuses if "running" in (each.get("state") or {})), "")
+    return next((status.get("containerID", "") for status in statuses if "running" in (status.get("state") or {})), "")

@@ -1,7 +1,6 @@
-"""Kubernetes NetworkPolicy inside Calico: a policy of the default tier, order 1000, that only allows.
+"""Convert a Kubernetes NetworkPolicy to an allow-only Calico policy with order 1000 in the default tier.
 
-That it isolates comes from the tier's end, as with every policy of Calico; so one of Calico's that comes later can
-still open what it leaves closed.
+Isolation comes from the end-of-tier drop, so a later Calico policy can still allow what the NetworkPolicy does not.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ _ORDER = 1000.0
 
 
 def read_network_policy(obj: KubeObject) -> Policy:
-    """A Kubernetes NetworkPolicy. Raises BadObjectError."""
+    """Parse a Kubernetes NetworkPolicy. Raises BadObjectError."""
     with naming(obj):
         spec, metadata = obj.get("spec") or {}, obj["metadata"]
         namespace, name = metadata["namespace"], metadata["name"]
@@ -50,42 +49,42 @@ def read_network_policy(obj: KubeObject) -> Policy:
         )
 
 
-def _rules(rules: Iterable[Mapping[str, Any]] | None, peers: str, namespace: str) -> Iterator[PolicyRule]:
+def _rules(rules: Iterable[Mapping[str, Any]] | None, peer_field: str, namespace: str) -> Iterator[PolicyRule]:
     for rule in rules or ():
-        for peer in rule.get(peers) or [None]:
+        for peer in rule.get(peer_field) or [None]:
             for protocol, ports in _ports(rule.get("ports")):
-                other = _peer(peer, namespace) if peer else Side()
-                if peers == "from":
-                    yield PolicyRule(Verb.ALLOW, source=other, target=Side(ports=ports), protocol=protocol)
+                entity = _peer(peer, namespace) if peer else Side()
+                if peer_field == "from":
+                    yield PolicyRule(Verb.ALLOW, source=entity, target=Side(ports=ports), protocol=protocol)
                 else:
-                    target = Side(other.known, None, other.nets, other.not_nets, ports)
+                    target = Side(entity.known, None, entity.nets, entity.not_nets, ports)
                     yield PolicyRule(Verb.ALLOW, target=target, protocol=protocol)
 
 
 def _ports(ports: Iterable[Mapping[str, Any]] | None) -> Iterator[tuple[str | None, tuple[Port, ...] | None]]:
-    """A protocol with its ports for each rule that the list comes to."""
+    """Yield (protocol, ports) for each protocol in the list. None matches any."""
     if not ports:
         yield None, None
         return
     by_protocol: dict[str | None, list[Port] | None] = {}
     for entry in ports:
         protocol, port = protocol_name(entry.get("protocol") or "TCP"), entry.get("port")
-        listed = by_protocol.setdefault(protocol, [])
+        collected = by_protocol.setdefault(protocol, [])
         if port is None:
             by_protocol[protocol] = None
-        elif listed is not None:
-            listed.append(port if isinstance(port, str) else (port, entry.get("endPort") or port))
-    for protocol, found in by_protocol.items():
-        yield protocol, None if found is None else tuple(found)
+        elif collected is not None:
+            collected.append(port if isinstance(port, str) else (port, entry.get("endPort") or port))
+    for protocol, ranges in by_protocol.items():
+        yield protocol, None if ranges is None else tuple(ranges)
 
 
 def _peer(peer: Mapping[str, Any], namespace: str) -> Side:
     block, namespaces = peer.get("ipBlock"), peer.get("namespaceSelector")
     if block:
         return Side(nets=nets_of([block["cidr"]]), not_nets=nets_of(block.get("except")) or frozenset())
-    where = in_namespace(namespace) if namespaces is None else _namespaces(namespaces)
+    scope = in_namespace(namespace) if namespaces is None else _namespaces(namespaces)
     pods = peer.get("podSelector")
-    return Side(known=both(where, _pods(pods) if pods is not None else _is_pod))
+    return Side(known=both(scope, _pods(pods) if pods is not None else _is_pod))
 
 
 def _is_pod(labels: Mapping[str, str]) -> bool:
@@ -93,9 +92,9 @@ def _is_pod(labels: Mapping[str, str]) -> bool:
 
 
 def _pods(selector: Mapping[str, Any]) -> Predicate:
-    chosen = both(_is_pod, *_terms(selector, ""))
-    assert chosen is not None
-    return chosen
+    predicate = both(_is_pod, *_terms(selector, ""))
+    assert predicate is not None
+    return predicate
 
 
 def _namespaces(selector: Mapping[str, Any]) -> Predicate:
@@ -117,7 +116,7 @@ def _terms(selector: Mapping[str, Any], prefix: str) -> Iterator[Predicate]:
             case "DoesNotExist":
                 yield _is_missing(key)
             case other:
-                raise ValueError(f"{other!r} is no operator of a label selector")
+                raise ValueError(f"unknown label selector operator {other!r}")
 
 
 def _is_one_of(key: str, values: frozenset[str]) -> Predicate:

@@ -1,7 +1,7 @@
-"""Policy objects as typed values: tiers, policies with their rules, and network sets.
+"""Parse Calico tiers, network policies and network sets.
 
-Selectors are composed here as Calico composes them: a policy in a namespace is about that namespace, a rule's side
-joins selector, namespaces and accounts. Every defect that Calico's own clients would refuse is a `BadObjectError`.
+Selectors are combined as in Calico: a namespaced policy is restricted to its namespace, and an entity rule is the
+conjunction of its endpoint, namespace and ServiceAccount selectors. Invalid resources raise `BadObjectError`.
 """
 
 from __future__ import annotations
@@ -30,18 +30,18 @@ TIERS = Resource(GROUP, "v1", "tiers", "Tier", namespaced=False)
 
 DEFAULT_TIER = "default"
 _TIER_ORDERS: Mapping[str, float] = {"kube-admin": 1_000, DEFAULT_TIER: 1_000_000, "kube-baseline": 10_000_000}
-"""Tiers that are always there; the first and the last of them pass on what they do not decide."""
+"""The built-in tiers. The default action of kube-admin and kube-baseline is Pass."""
 
 _LAST = float("inf")
 _PROTOCOLS = {"TCP": "tcp", "UDP": "udp", "SCTP": "sctp", "ICMP": "icmp", "ICMPv6": "58", "UDPLite": "136"}
 _NUMBERS = {1: "icmp", 6: "tcp", 17: "udp", 132: "sctp"}
 
 Port = tuple[int, int] | str
-"""The first and the last of a range, or the name of a container's port."""
+"""An inclusive port range or a named port."""
 
 
 class Verb(str, Enum):
-    """What a rule says."""
+    """The `action` of a rule."""
 
     ALLOW = "Allow"
     DENY = "Deny"
@@ -51,12 +51,12 @@ class Verb(str, Enum):
 
 @dataclass(frozen=True)
 class Side:
-    """What a rule says of one end of a connection; everything that is said must hold.
+    """The `source` or `destination` of a rule. All criteria must match.
 
     Attributes:
-        known: chooses among endpoints and sets that are known; None where any address will do.
-        not_known: chooses those that are left out, where `known` is None.
-        nets: None for any.
+        selector: selects endpoints and network sets; None matches any address.
+        not_selector: excludes endpoints and network sets; set only if `selector` is None.
+        nets: None matches any address.
     """
 
     known: Predicate | None = None
@@ -69,7 +69,7 @@ class Side:
 
 @dataclass(frozen=True)
 class PolicyRule:
-    """A rule. `protocol` is as nftables calls it, None for any; `icmp` is type and code."""
+    """A policy rule. `protocol` is the nftables name, or None for any; `icmp` is (type, code)."""
 
     verb: Verb
     source: Side = Side()
@@ -81,7 +81,7 @@ class PolicyRule:
 
 @dataclass(frozen=True)
 class Tier:
-    """A tier. What its policies leave undecided is dropped, or else passed on."""
+    """A policy tier. Unmatched traffic is dropped if `drops` is set, and passed to the next tier otherwise."""
 
     name: str
     order: float
@@ -90,13 +90,13 @@ class Tier:
 
 @dataclass(frozen=True)
 class Policy:
-    """A policy of any kind, as Felix sees it.
+    """A Calico or Kubernetes policy in Felix's common form.
 
     Attributes:
-        path: what its rules are called by: "gnp/deny-all", "np/web/allow-front", "knp/web/front".
-        place: what sorts it within its tier.
-        selects: the pods it is about.
-        ingress: None where it says nothing of that direction; `egress` likewise.
+        path: the prefix of its rule comments: "gnp/deny-all", "np/web/allow-front", "knp/web/front".
+        sort_key: (order, name), its position within the tier.
+        selects: matches the pods that it applies to.
+        ingress: None if the policy does not apply to that direction; likewise `egress`.
     """
 
     path: str
@@ -109,7 +109,7 @@ class Policy:
 
 @dataclass(frozen=True)
 class NetworkSet:
-    """Addresses with labels of their own."""
+    """A labeled set of CIDRs. `namespace` is "" for a GlobalNetworkSet."""
 
     nets: tuple[IPv4Network, ...]
     labels: Mapping[str, str] = field(default_factory=dict)
@@ -117,12 +117,12 @@ class NetworkSet:
 
 
 def standing_tiers() -> dict[str, Tier]:
-    """The tiers that need no object."""
+    """Return the tiers that exist without a Tier object, by name."""
     return {name: Tier(name, order, drops=name == DEFAULT_TIER) for name, order in _TIER_ORDERS.items()}
 
 
 def read_tier(obj: KubeObject) -> Tier:
-    """A Tier. Raises BadObjectError."""
+    """Parse a Tier. Raises BadObjectError."""
     with naming(obj):
         spec, name = obj.get("spec") or {}, obj["metadata"]["name"]
         order = _TIER_ORDERS.get(name, _order(spec))
@@ -131,7 +131,7 @@ def read_tier(obj: KubeObject) -> Tier:
 
 
 def read_network_set(obj: KubeObject) -> NetworkSet:
-    """A GlobalNetworkSet or NetworkSet. Raises BadObjectError."""
+    """Parse a GlobalNetworkSet or NetworkSet. Raises BadObjectError."""
     with naming(obj):
         metadata = obj["metadata"]
         return NetworkSet(
@@ -142,7 +142,7 @@ def read_network_set(obj: KubeObject) -> NetworkSet:
 
 
 def read_policy(obj: KubeObject) -> Policy | None:
-    """A policy of Calico's own kinds; None for one that is about hosts alone. Raises BadObjectError."""
+    """Parse a Calico policy, or return None if it applies only to host endpoints. Raises BadObjectError."""
     with naming(obj):
         spec, metadata = obj.get("spec") or {}, obj["metadata"]
         if spec.get("preDNAT") or spec.get("doNotTrack"):
@@ -160,26 +160,26 @@ def read_policy(obj: KubeObject) -> Policy | None:
 
 
 def both(*terms: Predicate | None) -> Predicate | None:
-    """A predicate for all of those that are given; None when none is."""
-    given = [term for term in terms if term is not None]
-    if len(given) < 2:
-        return given[0] if given else None
-    return lambda labels: all(term(labels) for term in given)
+    """Return the conjunction of the predicates that are not None, or None if there are none."""
+    predicates = [term for term in terms if term is not None]
+    if len(predicates) < 2:
+        return predicates[0] if predicates else None
+    return lambda labels: all(term(labels) for term in predicates)
 
 
 def in_namespace(namespace: str) -> Predicate:
-    """What is in that namespace."""
+    """Return a predicate that matches the endpoints and network sets of a namespace."""
     return lambda labels: labels.get(NAMESPACE_LABEL) == namespace
 
 
 def protocol_name(protocol: str | int | None) -> str | None:
-    """A protocol as nftables calls it. Raises ValueError for one that Calico does not know."""
+    """Return the nftables name of a protocol. Raises ValueError if Calico does not accept it."""
     if protocol is None:
         return None
     if isinstance(protocol, int) or protocol.isdigit():
         return _NUMBERS.get(int(protocol), str(int(protocol)))
     if protocol not in _PROTOCOLS:
-        raise ValueError(f"protocol {protocol!r} is none of {', '.join(_PROTOCOLS)} and no number")
+        raise ValueError(f"invalid protocol {protocol!r}: expected a number or one of {', '.join(_PROTOCOLS)}")
     return _PROTOCOLS[protocol]
 
 
@@ -189,23 +189,24 @@ def _order(spec: Mapping[str, Any]) -> float:
 
 
 def _default_types(spec: Mapping[str, Any]) -> list[str]:
-    """Ingress, unless there are rules for egress alone; Egress where there are rules for it."""
     ingress, egress = bool(spec.get("ingress")), bool(spec.get("egress"))
-    return [name for name, wanted in (("Ingress", ingress or not egress), ("Egress", egress)) if wanted]
+    return [name for name, applies in (("Ingress", ingress or not egress), ("Egress", egress)) if applies]
 
 
 def _selects(spec: Mapping[str, Any], namespace: str) -> Predicate:
     namespaces, accounts = spec.get("namespaceSelector"), spec.get("serviceAccountSelector")
-    # `all()` is about what has a namespace, or an account, where the policy speaks of those.
-    within = NAMESPACE_LABEL if namespaces and not namespace else ACCOUNT_LABEL if accounts else ""
-    chosen = both(
-        parse_selector(spec.get("selector") or "", within=within),
-        parse_selector(namespaces, prefix=NAMESPACE_PREFIX, within=within) if namespaces and not namespace else None,
-        parse_selector(accounts, prefix=ACCOUNT_PREFIX, within=within) if accounts else None,
+    # With a namespace or ServiceAccount selector, `all()` matches only endpoints that have one.
+    scope_label = NAMESPACE_LABEL if namespaces and not namespace else ACCOUNT_LABEL if accounts else ""
+    predicate = both(
+        parse_selector(spec.get("selector") or "", within=scope_label),
+        parse_selector(namespaces, prefix=NAMESPACE_PREFIX, within=scope_label)
+        if namespaces and not namespace
+        else None,
+        parse_selector(accounts, prefix=ACCOUNT_PREFIX, within=scope_label) if accounts else None,
         in_namespace(namespace) if namespace else None,
     )
-    assert chosen is not None
-    return chosen
+    assert predicate is not None
+    return predicate
 
 
 def _rules(rules: Iterable[Mapping[str, Any]] | None, namespace: str) -> tuple[PolicyRule, ...]:
@@ -213,11 +214,11 @@ def _rules(rules: Iterable[Mapping[str, Any]] | None, namespace: str) -> tuple[P
 
 
 def _is_for_ipv4(rule: Mapping[str, Any]) -> bool:
-    """Not for IPv6, and not one that Felix ignores: whose `notNets` leave nothing."""
-    sides = [rule.get(name) or {} for name in ("source", "destination")]
-    everything = any(ip_network(net).prefixlen == 0 for side in sides for net in side.get("notNets") or ())
-    other_family = any(side.get("nets") and not nets_of(side["nets"]) for side in sides)
-    return rule.get("ipVersion") != 6 and not everything and not other_family
+    """Return False for IPv6 rules, and for rules that Felix ignores because `notNets` excludes every address."""
+    entities = [rule.get(name) or {} for name in ("source", "destination")]
+    excludes_all = any(ip_network(net).prefixlen == 0 for entity in entities for net in entity.get("notNets") or ())
+    other_family = any(entity.get("nets") and not nets_of(entity["nets"]) for entity in entities)
+    return rule.get("ipVersion") != 6 and not excludes_all and not other_family
 
 
 def _rule(rule: Mapping[str, Any], namespace: str) -> PolicyRule:
@@ -234,35 +235,35 @@ def _rule(rule: Mapping[str, Any], namespace: str) -> PolicyRule:
     )
 
 
-def _side(side: Mapping[str, Any], namespace: str) -> Side:
-    if side.get("services"):
+def _side(entity: Mapping[str, Any], namespace: str) -> Side:
+    if entity.get("services"):
         raise ValueError("services in a rule are not supported by the lab")
-    selector, left_out = side.get("selector"), side.get("notSelector")
-    accounts, namespaces = side.get("serviceAccounts") or {}, side.get("namespaceSelector")
-    where: Predicate | None = None
+    selector, not_selector = entity.get("selector"), entity.get("notSelector")
+    accounts, namespaces = entity.get("serviceAccounts") or {}, entity.get("namespaceSelector")
+    scope: Predicate | None = None
     if namespaces:
-        where = parse_selector(namespaces, prefix=NAMESPACE_PREFIX, within=NAMESPACE_LABEL)
+        scope = parse_selector(namespaces, prefix=NAMESPACE_PREFIX, within=NAMESPACE_LABEL)
         if namespaces.strip() == "global()":
-            where = parse_selector("global()", within=NAMESPACE_LABEL)
-    elif namespace and (selector or left_out or accounts):
-        where = in_namespace(namespace)
-    known = both(_account_term(accounts), parse_selector(selector) if selector else None, where)
-    excluded = parse_selector(left_out) if left_out else None
-    ports, not_ports = side.get("ports"), tuple(map(_port, side.get("notPorts") or ()))
+            scope = parse_selector("global()", within=NAMESPACE_LABEL)
+    elif namespace and (selector or not_selector or accounts):
+        scope = in_namespace(namespace)
+    included = both(_account_term(accounts), parse_selector(selector) if selector else None, scope)
+    excluded = parse_selector(not_selector) if not_selector else None
+    ports, not_ports = entity.get("ports"), tuple(map(_port, entity.get("notPorts") or ()))
     if any(isinstance(port, str) for port in not_ports):
-        raise ValueError("names in notPorts are not supported by the lab")
+        raise ValueError("named ports in notPorts are not supported by the lab")
     return Side(
-        known=known if known is None or excluded is None else both(known, negated(excluded)),
-        not_known=excluded if known is None else None,
-        nets=nets_of(side.get("nets")),
-        not_nets=nets_of(side.get("notNets")) or frozenset(),
+        known=included if included is None or excluded is None else both(included, negated(excluded)),
+        not_known=excluded if included is None else None,
+        nets=nets_of(entity.get("nets")),
+        not_nets=nets_of(entity.get("notNets")) or frozenset(),
         ports=tuple(map(_port, ports)) if ports else None,
         not_ports=not_ports,
     )
 
 
 def negated(term: Predicate) -> Callable[[Labels], bool]:
-    """What the predicate does not choose."""
+    """Return the negation of a predicate."""
     return lambda labels: not term(labels)
 
 
@@ -275,7 +276,7 @@ def _account_term(accounts: Mapping[str, Any]) -> Predicate | None:
 
 
 def nets_of(nets: Iterable[str] | None) -> frozenset[IPv4Network] | None:
-    """Those of IPv4; None where none are given."""
+    """Parse CIDRs and keep the IPv4 ones. Return None for a missing or empty list."""
     if not nets:
         return None
     return frozenset(
@@ -291,5 +292,5 @@ def _port(port: int | str) -> Port:
     else:
         return port
     if not 0 < first <= last < 1 << 16:
-        raise ValueError(f"{port} is no port and no range of ports")
+        raise ValueError(f"invalid port or port range {port}")
     return (first, last)

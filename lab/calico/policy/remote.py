@@ -1,4 +1,4 @@
-"""What policy knows of the pods of other clusters: the copy that Typha's federation keeps of their objects."""
+"""Cache the pods that Typha syncs from remote clusters, so that policy can select them as federated endpoints."""
 
 from __future__ import annotations
 
@@ -14,20 +14,16 @@ def _labels(obj: KubeObject) -> object:
     return obj["metadata"].get("labels")
 
 
-def _nothing(_obj: KubeObject) -> object:
-    return None
-
-
 _MATTERS: Mapping[Resource, Callable[[KubeObject], object]] = {
     PODS: what_matters,
     NAMESPACES: _labels,
     SERVICE_ACCOUNTS: _labels,
-    NODES: _nothing,
+    NODES: lambda _node: None,
 }
 
 
 class RemotePods:
-    """What is known of the pods of other clusters, by RemoteClusterConfiguration."""
+    """The objects of remote clusters, by RemoteClusterConfiguration name. Iteration yields their endpoints."""
 
     def __init__(self) -> None:
         self._objects: dict[str, dict[Resource, dict[tuple[str, str], KubeObject]]] = {}
@@ -36,32 +32,32 @@ class RemotePods:
     def __iter__(self) -> Iterator[Known]:
         for objects in self._objects.values():
             pods, namespaces, accounts = (objects[kind].values() for kind in (PODS, NAMESPACES, SERVICE_ACCOUNTS))
-            for _, known in endpoints(pods, namespaces, accounts):
-                yield known
+            for _, endpoint in endpoints(pods, namespaces, accounts):
+                yield endpoint
 
     def on_change(self, listener: Callable[[], None]) -> None:
-        """Call it after every change from now on."""
+        """Register a callback for changes that can affect policy."""
         self._listeners.append(listener)
 
     def replace(self, name: str, lists: dict[Resource, tuple[KubeObject, ...]]) -> None:
-        """Know what has just been listed, and nothing from before."""
-        self._objects[name] = {kind: {_key(obj): obj for obj in found} for kind, found in lists.items()}
+        """Replace a cluster's cached objects with new list results."""
+        self._objects[name] = {kind: {_key(obj): obj for obj in items} for kind, items in lists.items()}
         self._tell()
 
     def take(self, name: str, resource: Resource, kind: ChangeKind, obj: KubeObject) -> None:
-        """Follow a change, unless its cluster is forgotten: a watch that ends may have one more to tell."""
+        """Apply a watch event, unless the cluster was removed: a cancelled watch may still deliver one."""
         if name not in self._objects:
             return
-        held = self._objects[name][resource]
-        before = held.pop(_key(obj), None)
+        cached = self._objects[name][resource]
+        previous = cached.pop(_key(obj), None)
         if kind is not ChangeKind.DELETED:
-            held[_key(obj)] = obj
-        matters = _MATTERS[resource]
-        if before is None or kind is ChangeKind.DELETED or matters(before) != matters(obj):
+            cached[_key(obj)] = obj
+        fields = _MATTERS[resource]
+        if previous is None or kind is ChangeKind.DELETED or fields(previous) != fields(obj):
             self._tell()
 
     def forget(self, name: str) -> None:
-        """Know nothing of that cluster any more."""
+        """Remove a cluster from the cache."""
         if self._objects.pop(name, None) is not None:
             self._tell()
 

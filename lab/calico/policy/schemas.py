@@ -1,4 +1,4 @@
-"""The schemas of Calico's policy kinds: the fields of its documentation, as CustomResourceDefinitions have them."""
+"""Define the OpenAPI schemas of Calico's policy CRDs, with the fields of Calico's resource reference."""
 
 from __future__ import annotations
 
@@ -79,6 +79,6 @@ _SPECS: Mapping[str, Schema] = {
 
 
 def schema_of(kind: str) -> Schema | None:
-    """The schema of a kind; None for one that is no kind of policy."""
+    """Return the schema of a policy, network set or tier kind, or None for any other kind."""
     spec = _SPECS.get(kind)
     return None if spec is None else _object({"apiVersion": _STRING, "kind": _STRING, "spec": spec})

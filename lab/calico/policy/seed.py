@@ -1,6 +1,6 @@
-"""The policy that a lab starts with: the database's pods take what the plan lists, and nothing else.
+"""Build a Calico lab's initial policy, which limits database pods to DNS and the flows of the plan.
 
-What the published environment meant: each cluster has the policy for its own region, and all of them name all regions.
+As the reference environment intends, each cluster has a policy for its own region that allows peers in all regions.
 """
 
 from __future__ import annotations
@@ -20,26 +20,26 @@ _ORDER = 100
 
 
 def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
-    """The tier that every policy is in, the policy of the region, and what it knows other clusters' pods by."""
-    by_sets = topology.policy_peers is PolicyPeers.NETWORK_SETS
-    sets = [_network_set(topology, other) for other in topology.regions if by_sets and other is not region]
+    """Return the default tier, the region's policy and, if the lab uses them, network sets for the remote pod CIDRs."""
+    use_sets = topology.policy_peers is PolicyPeers.NETWORK_SETS
+    sets = [_network_set(topology, other) for other in topology.regions if use_sets and other is not region]
     return [_default_tier(), isolation(topology, region), *sets]
 
 
 def isolation(topology: LabTopology, region: LabRegion) -> KubeObject:
-    """The GlobalNetworkPolicy of a region."""
+    """Return the GlobalNetworkPolicy of a region."""
     plan = topology.plan.policy or PolicyPlan((), ())
-    regions = ", ".join(f'"{each.name}"' for each in topology.regions)
+    regions = ", ".join(f'"{peer.name}"' for peer in topology.regions)
     members = f"{plan.region_label} in {{{regions}}} && {_role(plan, DATABASE)}"
     ports = {(flow.source, flow.target): list(flow.ports) for flow in plan.allow}
     namespace = database_of(topology.plan).namespace(region.name)
     # With federation, labels and namespace names match pods of every cluster: only the CIDR keeps a rule local.
-    own_store = {
+    local_dcs = {
         "selector": _role(plan, STORE),
         "namespaceSelector": f'projectcalico.org/name == "{namespace}"',
         "nets": [str(region.plan.pod_cidr)],
     }
-    own_dns = {
+    local_dns = {
         "selector": 'k8s-app == "kube-dns"',
         "namespaceSelector": 'projectcalico.org/name == "kube-system"',
         "nets": [str(region.plan.pod_cidr)],
@@ -54,20 +54,20 @@ def isolation(topology: LabTopology, region: LabRegion) -> KubeObject:
             _allow("TCP", {"selector": _role(plan, CLIENT)}, {"ports": ports[CLIENT, DATABASE]}),
         ],
         "egress": [
-            _allow("UDP", {}, own_dns),
-            _allow("TCP", {}, own_dns),
+            _allow("UDP", {}, local_dns),
+            _allow("TCP", {}, local_dns),
             _allow("TCP", {}, {"selector": members, "ports": ports[DATABASE, DATABASE]}),
-            _allow("TCP", {}, own_store | {"ports": ports[DATABASE, STORE]}),
+            _allow("TCP", {}, local_dcs | {"ports": ports[DATABASE, STORE]}),
         ],
     }
     return cluster_object("GlobalNetworkPolicy", NAME, spec)
 
 
 def _network_set(topology: LabTopology, other: LabRegion) -> KubeObject:
-    """All addresses that pods of another cluster may have, as if each were a database pod of that region."""
+    """Build a GlobalNetworkSet that gives a remote pod CIDR the labels of that region's database pods."""
     labels = (topology.plan.policy or PolicyPlan((), ())).labels(DATABASE, other.name)
-    found = cluster_object("GlobalNetworkSet", f"pods-of-{other.name}", {"nets": [str(other.plan.pod_cidr)]})
-    return found | {"metadata": found["metadata"] | {"labels": labels}}
+    network_set = cluster_object("GlobalNetworkSet", f"pods-of-{other.name}", {"nets": [str(other.plan.pod_cidr)]})
+    return network_set | {"metadata": network_set["metadata"] | {"labels": labels}}
 
 
 def _role(plan: PolicyPlan, name: str) -> str:
@@ -76,8 +76,8 @@ def _role(plan: PolicyPlan, name: str) -> str:
 
 
 def _allow(protocol: str, source: dict[str, Any], destination: dict[str, Any]) -> dict[str, Any]:
-    ends = {"source": source, "destination": destination}
-    return {"action": "Allow", "protocol": protocol, **{name: end for name, end in ends.items() if end}}
+    entities = {"source": source, "destination": destination}
+    return {"action": "Allow", "protocol": protocol, **{name: entity for name, entity in entities.items() if entity}}
 
 
 def _default_tier() -> KubeObject:

@@ -1,4 +1,4 @@
-"""From policies and what is known of endpoints to the rules of a pod, with addresses in the place of selectors."""
+"""Compile Calico policies into per-pod rule chains, resolving selectors to IP addresses."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ _MOST_PORT = (1 << 16) - 1
 
 @dataclass(frozen=True)
 class Known:
-    """An endpoint or a network set: what selectors of rules choose among.
+    """An endpoint or network set that a rule's selector can match.
 
     Attributes:
-        labels: its own and those that it inherits.
-        ports: name, protocol ("tcp") and number of its containers' ports.
+        labels: including inherited labels.
+        ports: (name, lowercase protocol, number) of each named port.
     """
 
     nets: tuple[IPv4Network, ...]
@@ -29,7 +29,7 @@ class Known:
 
 @dataclass(frozen=True)
 class LocalPod:
-    """A pod of the own cluster: policies select it, and its node polices it."""
+    """A pod of the local cluster. `device` is its host-side veth."""
 
     node: str
     device: str
@@ -38,13 +38,7 @@ class LocalPod:
 
 
 class Translation:
-    """What a cluster's policies come to, pod by pod.
-
-    Args:
-        tiers: every tier that there is, by name.
-        policies: of all kinds.
-        known: endpoints of this cluster and of others, and network sets.
-    """
+    """Compiles the policies of one cluster against its tiers, local and remote endpoints, and network sets."""
 
     def __init__(self, tiers: Mapping[str, Tier], policies: Iterable[Policy], known: Sequence[Known]) -> None:
         self._known = known
@@ -52,21 +46,21 @@ class Translation:
         by_tier: dict[str, list[Policy]] = {}
         for policy in policies:
             by_tier.setdefault(policy.tier, []).append(policy)
-        # A tier that does not exist comes after all others, and drops.
-        found = [tiers.get(name) or Tier(name, float("inf")) for name in by_tier]
+        # An undefined tier sorts last and drops unmatched traffic.
+        used_tiers = [tiers.get(name) or Tier(name, float("inf")) for name in by_tier]
         self._tiers = [
             (tier, sorted(by_tier[tier.name], key=lambda policy: (policy.place, policy.path)))
-            for tier in sorted(found, key=lambda tier: (tier.name not in tiers, tier.order, tier.name))
+            for tier in sorted(used_tiers, key=lambda tier: (tier.name not in tiers, tier.order, tier.name))
         ]
 
     def pod(self, pod: LocalPod) -> PolicedPod:
-        """The rules of a pod."""
+        """Return the ingress and egress chains of a pod."""
         selecting = [
             (tier, [policy for policy in policies if policy.selects(pod.known.labels)])
             for tier, policies in self._tiers
         ]
-        ingress = [(tier, [(each.path, each.ingress) for each in policies]) for tier, policies in selecting]
-        egress = [(tier, [(each.path, each.egress) for each in policies]) for tier, policies in selecting]
+        ingress = [(tier, [(policy.path, policy.ingress) for policy in policies]) for tier, policies in selecting]
+        egress = [(tier, [(policy.path, policy.egress) for policy in policies]) for tier, policies in selecting]
         return PolicedPod(pod.device, pod.address, self._chain(pod, ingress), self._chain(pod, egress, outwards=True))
 
     def _chain(
@@ -78,14 +72,14 @@ class Translation:
     ) -> Chain | None:
         chain: Chain | None = None
         for tier, policies in reversed(tiers):
-            speaking = [(path, rules) for path, rules in policies if rules is not None]
-            if not speaking:
+            applicable = [(path, rules) for path, rules in policies if rules is not None]
+            if not applicable:
                 continue
-            side = "egress" if outwards else "ingress"
+            direction = "egress" if outwards else "ingress"
             rules = tuple(
-                Rule(_ACTIONS[rule.verb], match, f"{path}/{side}/{index}")
-                for path, listed in speaking
-                for index, rule in enumerate(listed)
+                Rule(_ACTIONS[rule.verb], match, f"{path}/{direction}/{index}")
+                for path, policy_rules in applicable
+                for index, rule in enumerate(policy_rules)
                 if rule.verb is not Verb.LOG
                 for match in self._matches(rule, pod, outwards=outwards)
             )
@@ -93,12 +87,12 @@ class Translation:
         return chain
 
     def _matches(self, rule: PolicyRule, pod: LocalPod, *, outwards: bool) -> Iterator[Match]:
-        """What the rule comes to for this pod; nothing where its own side is about others."""
-        own, other = (rule.source, rule.target) if outwards else (rule.target, rule.source)
-        if not _is_about(own, pod):
+        """Yield the packet matches of a rule, or none if its local entity does not match the pod."""
+        local, remote = (rule.source, rule.target) if outwards else (rule.target, rule.source)
+        if not _is_about(local, pod):
             return
-        peers = self._peers(other)
-        left_out = other.not_nets | (self._all_of(other.not_known) if other.not_known else frozenset())
+        peers = self._peers(remote)
+        excluded = remote.not_nets | (self._all_of(remote.not_known) if remote.not_known else frozenset())
         source_ports = _numbers(rule.source.ports) if rule.source.ports is not None else None
         if rule.source.not_ports:
             allowed = _complement(_numbers(rule.source.not_ports))
@@ -111,7 +105,7 @@ class Translation:
         ) -> Match:
             return Match(
                 peers=peers,
-                not_peers=left_out,
+                not_peers=excluded,
                 protocol=protocol,
                 not_protocol=rule.not_protocol,
                 ports=ports,
@@ -128,7 +122,7 @@ class Translation:
             yield match(numbers, peers, rule.protocol)
         names = {port for port in rule.target.ports if isinstance(port, str)}
         if names and outwards:
-            for (protocol, number), nets in self._named(names, other).items():
+            for (protocol, number), nets in self._named(names, remote).items():
                 if rule.protocol in (None, protocol):
                     yield match(((number, number),), _both(nets, peers), protocol)
         elif names:
@@ -136,50 +130,49 @@ class Translation:
                 if name in names and rule.protocol in (None, protocol):
                     yield match(((number, number),), peers, protocol)
 
-    def _peers(self, side: Side) -> frozenset[IPv4Network] | None:
-        return side.nets if side.known is None else _both(self._all_of(side.known), side.nets)
+    def _peers(self, entity: Side) -> frozenset[IPv4Network] | None:
+        return entity.nets if entity.known is None else _both(self._all_of(entity.known), entity.nets)
 
     def _all_of(self, term: object) -> frozenset[IPv4Network]:
-        """The addresses of what a predicate chooses; each is asked once."""
+        """Return the CIDRs that a predicate selects, cached per predicate."""
         if id(term) not in self._chosen:
             assert callable(term)
-            self._chosen[id(term)] = frozenset(net for each in self._known if term(each.labels) for net in each.nets)
+            self._chosen[id(term)] = frozenset(net for item in self._known if term(item.labels) for net in item.nets)
         return self._chosen[id(term)]
 
-    def _named(self, names: set[str], side: Side) -> dict[tuple[str, int], frozenset[IPv4Network]]:
-        """Who has ports of these names, by protocol and number."""
-        found: dict[tuple[str, int], frozenset[IPv4Network]] = {}
-        for each in self._known:
-            if side.known is None or side.known(each.labels):
-                for name, protocol, number in each.ports:
+    def _named(self, names: set[str], entity: Side) -> dict[tuple[str, int], frozenset[IPv4Network]]:
+        """Resolve named ports to the addresses that expose them, by (protocol, port)."""
+        by_port: dict[tuple[str, int], frozenset[IPv4Network]] = {}
+        for endpoint in self._known:
+            if entity.known is None or entity.known(endpoint.labels):
+                for name, protocol, number in endpoint.ports:
                     if name in names:
                         key = (protocol, number)
-                        found[key] = found.get(key, frozenset()) | frozenset(each.nets)
-        return found
+                        by_port[key] = by_port.get(key, frozenset()) | frozenset(endpoint.nets)
+        return by_port
 
 
-def known_set(found: NetworkSet, namespace_labels: Mapping[str, str]) -> Known:
-    """A network set as rules see it, with what it inherits from its namespace if it has one."""
-    return Known(found.nets, {**namespace_labels, **found.labels})
+def known_set(network_set: NetworkSet, namespace_labels: Mapping[str, str]) -> Known:
+    """Return a network set as selectors see it, with the labels inherited from its namespace."""
+    return Known(network_set.nets, {**namespace_labels, **network_set.labels})
 
 
-def _is_about(side: Side, pod: LocalPod) -> bool:
-    """Whether what a rule says of the policed end holds for that pod."""
+def _is_about(entity: Side, pod: LocalPod) -> bool:
     labels = pod.known.labels
     return (
-        (side.known is None or side.known(labels))
-        and not (side.not_known is not None and side.not_known(labels))
-        and (side.nets is None or any(pod.address in net for net in side.nets))
-        and not any(pod.address in net for net in side.not_nets)
+        (entity.known is None or entity.known(labels))
+        and not (entity.not_known is not None and entity.not_known(labels))
+        and (entity.nets is None or any(pod.address in net for net in entity.nets))
+        and not any(pod.address in net for net in entity.not_nets)
     )
 
 
 def _both(a: frozenset[IPv4Network] | None, b: frozenset[IPv4Network] | None) -> frozenset[IPv4Network] | None:
-    """Addresses in both; None stands for all."""
+    """Intersect two CIDR sets, where None means all addresses."""
     if a is None or b is None:
         return b if a is None else a
     return frozenset(
-        inner for one in a for two in b for inner, outer in ((one, two), (two, one)) if inner.subnet_of(outer)
+        inner for left in a for right in b for inner, outer in ((left, right), (right, left)) if inner.subnet_of(outer)
     )
 
 
@@ -188,13 +181,13 @@ def _numbers(ports: Iterable[Port] | None) -> tuple[tuple[int, int], ...]:
 
 
 def _complement(ranges: tuple[tuple[int, int], ...]) -> tuple[tuple[int, int], ...]:
-    found, begin = [], 0
+    gaps, begin = [], 0
     for first, last in sorted(ranges):
         if begin < first:
-            found.append((begin, first - 1))
+            gaps.append((begin, first - 1))
         begin = max(begin, last + 1)
-    return (*found, (begin, _MOST_PORT)) if begin <= _MOST_PORT else tuple(found)
+    return (*gaps, (begin, _MOST_PORT)) if begin <= _MOST_PORT else tuple(gaps)
 
 
-def _common(one: tuple[tuple[int, int], ...], two: tuple[tuple[int, int], ...]) -> tuple[tuple[int, int], ...]:
-    return tuple((max(a, c), min(b, d)) for a, b in one for c, d in two if max(a, c) <= min(b, d))
+def _common(left: tuple[tuple[int, int], ...], right: tuple[tuple[int, int], ...]) -> tuple[tuple[int, int], ...]:
+    return tuple((max(a, c), min(b, d)) for a, b in left for c, d in right if max(a, c) <= min(b, d))

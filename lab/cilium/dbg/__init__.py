@@ -1,1 +1,1 @@
-"""`cilium-dbg`: how an agent's state is printed, as JSON and as text, by each version from 1.14 to 1.19."""
+"""Simulate `cilium-dbg`: render agent state in the text and JSON formats of Cilium 1.14 to 1.19."""

@@ -1,4 +1,4 @@
-"""What `cilium-dbg` asks of the agent that it talks to."""
+"""Define the agent interface that the `cilium-dbg` commands use."""
 
 from __future__ import annotations
 
@@ -10,31 +10,31 @@ from lab.cilium.state import AgentState
 
 
 class Agent(Protocol):
-    """A node's agent."""
+    """A running Cilium agent."""
 
     @property
     def namespace(self) -> str | None:
-        """The network namespace that it connects from, None for the caller's own."""
+        """The network namespace to connect from, or None for the current one."""
         ...
 
     @property
     def version(self) -> str:
-        """The version that it is of."""
+        """The agent's version, such as "1.16.5"."""
         ...
 
     @property
     def settings_folder(self) -> Path:
-        """The folder with a file for each remote cluster."""
+        """The directory with one etcd configuration file per remote cluster."""
         ...
 
     def resolve(self, host: str) -> tuple[IPv4Address, ...]:
-        """What a name stands for in its pod; nothing for one that is not known."""
+        """Resolve a host name as the agent's pod would. An unknown name has no addresses."""
         ...
 
     async def probe(self) -> None:
-        """Has a fresh round of health probes."""
+        """Refresh the health report."""
         ...
 
     async def state(self, *, maps: bool = False) -> AgentState:
-        """A picture of this moment, on demand with what the kernel's maps hold."""
+        """Return a snapshot of the agent's state. With `maps`, include the tunnel map and the ipcache."""
         ...

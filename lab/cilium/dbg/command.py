@@ -1,4 +1,4 @@
-"""Which answer a command line of `cilium-dbg`, `cilium` or `cilium-health` gets."""
+"""Dispatch `cilium-dbg`, `cilium` and `cilium-health` command lines to their handlers."""
 
 from __future__ import annotations
 
@@ -27,30 +27,27 @@ _LISTS: Mapping[tuple[str, ...], tuple[_Form, _Form]] = {
     ("policy", "get"): (policy.policies_text, policy.policies_json),
     ("service", "list"): (lists.services_text, lists.services_json),
 }
-"""What is printed from the agent's state alone, as text and as JSON."""
+"""The (text, JSON) renderers of the commands that need only the agent's state."""
 
 TUNNEL_MAP_GONE = (1, 18)
 TROUBLESHOOT_SINCE = (1, 16)
 RENAMED_SINCE = (1, 15)
 
 
-async def answer(question: Question, agent: Agent) -> Reply:
-    """The answer to a command line.
-
-    Before 1.15 the program is called `cilium` only; later, `cilium` is another name of `cilium-dbg`.
-    """
-    program, *arguments = question.argv
+async def answer(request: Question, agent: Agent) -> Reply:
+    """Run a command. Before 1.15 the program exists only as `cilium`, which later is an alias of `cilium-dbg`."""
+    program, *arguments = request.argv
     command = parse(arguments)
     if program == "cilium-dbg" and minor_version(agent.version) < RENAMED_SINCE:
         return failure(f"sh: {program}: not found", 127)
     if command.output not in ("", "json"):
-        return failure(f"Error: output format {command.output!r} is not known to the lab's {program}; use json")
+        return failure(f"Error: output format {command.output!r} is not supported by the lab's {program}; use json")
     if program == "cilium-health":
         return await _health(command, agent)
-    root = Path(f"/proc/{question.pid}/root")
+    root = Path(f"/proc/{request.pid}/root")
     match command.words:
         case ["status"]:
-            if command.output != "json":  # which has no word on other nodes' health
+            if command.output != "json":  # the JSON output omits cluster health
                 await agent.probe()
             return render_status(await agent.state(), command, datetime.now(UTC))
         case ["version"]:
@@ -60,46 +57,46 @@ async def answer(question: Question, agent: Agent) -> Reply:
         case ["kvstore", *_]:
             return await kvstore(command, root, agent)
         case ["troubleshoot", "clustermesh", *names] if minor_version(agent.version) >= TROUBLESHOOT_SINCE:
-            # Reading certificates takes a library whose import, of 0.1 s, no agent's start should wait for.
+            # Imported lazily: cryptography would add 0.1 s to agent start-up.
             from lab.cilium.dbg.troubleshoot import troubleshoot
 
             return await troubleshoot(names, (await agent.state()).cluster, root, agent)
     try:
         state = await agent.state(maps=command.words[:1] == ("bpf",))
     except KernelError as error:
-        return failure(f"Error: the maps cannot be read: {error}")
+        return failure(f"Error: cannot read the BPF maps: {error}")
     return render_list(state, command, program)
 
 
 def render_list(state: AgentState, command: CommandLine, program: str = "cilium-dbg") -> Reply:
-    """A list out of the agent's state, or the error of a command that there is none of in this version."""
-    forms = _LISTS.get(command.words)
-    if forms is None or (command.words == ("bpf", "tunnel", "list") and state.minor >= TUNNEL_MAP_GONE):
+    """Render a list command, or an error if the agent's version does not have it."""
+    renderers = _LISTS.get(command.words)
+    if renderers is None or (command.words == ("bpf", "tunnel", "list") and state.minor >= TUNNEL_MAP_GONE):
         parent = " ".join([program, *command.words[:-1][:1]])
         return failure(f'Error: unknown command "{" ".join(command.words[1:] or command.words)}" for "{parent}"')
-    as_text, as_json = forms
+    as_text, as_json = renderers
     return Reply(as_json(state) if command.output == "json" else as_text(state))
 
 
 def render_status(state: AgentState, command: CommandLine, now: datetime) -> Reply:
-    """`status`: the exit code tells of a failure in the text forms only."""
+    """Render `status`. Only the text formats report a failure in the exit code."""
     if command.output == "json":
         return Reply(status.status_json(state))
     code = 0 if status.agent_state(state)[0] in (status.OK, status.DISABLED) else 1
     if command.has("brief"):
         return Reply(status.brief_text(state), code=code)
-    everything = command.has("verbose")
+    verbose = command.has("verbose")
     options = StatusOptions(
-        all_addresses=everything or command.has("all-addresses"),
-        all_clusters=everything or command.has("all-clusters"),
-        all_controllers=everything or command.has("all-controllers"),
-        all_health=everything or command.has("all-health"),
+        all_addresses=verbose or command.has("all-addresses"),
+        all_clusters=verbose or command.has("all-clusters"),
+        all_controllers=verbose or command.has("all-controllers"),
+        all_health=verbose or command.has("all-health"),
     )
     return Reply(status.status_text(state, options, now), code=code)
 
 
 def render_version(version: str, command: CommandLine) -> Reply:
-    """`version`: of the program and of the agent, which are of one image."""
+    """Render `version`. The client and the daemon come from the same image."""
     build = {"Version": version, "Revision": "", "GoRuntimeVersion": "", "Arch": "", "AuthorDate": ""}
     if command.output == "json":
         return Reply(to_json({"Client": build, "Daemon": build}))
@@ -107,7 +104,7 @@ def render_version(version: str, command: CommandLine) -> Reply:
 
 
 def render_config(state: AgentState, command: CommandLine) -> Reply:
-    """`config`: the settings that the agent has started with."""
+    """Render `config`: the settings that the agent started with."""
     if command.output == "json":
         return Reply(to_json(state.settings))
     rows = [[name, value] for name, value in sorted(state.settings.items())]
@@ -120,7 +117,7 @@ async def _health(command: CommandLine, agent: Agent) -> Reply:
     await agent.probe()
     report = (await agent.state()).health
     if report is None:
-        return failure("Error: Cannot get status: no probe has been made")
+        return failure("Error: Cannot get status: no probe has run")
     if command.output == "json":
         return Reply(health.health_json(report))
     return Reply(health.health_text(report, datetime.now(UTC)))

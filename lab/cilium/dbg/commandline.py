@@ -1,4 +1,4 @@
-"""A command line of `cilium-dbg`, taken apart."""
+"""Parse `cilium-dbg` command lines."""
 
 from __future__ import annotations
 
@@ -11,39 +11,39 @@ _SHORT = {"o": "output", "D": "debug", "h": "help", "n": "numeric", "a": "all"}
 
 @dataclass(frozen=True)
 class CommandLine:
-    """The words of a command line, and its options, by their long names; an option without a value has "true"."""
+    """Positional arguments, and options by long name. A flag without a value maps to "true"."""
 
     words: tuple[str, ...]
     options: dict[str, str]
 
     @property
     def output(self) -> str:
-        """The form that is asked for: "json", or "" for text."""
+        """The requested output format: "json", or "" for text."""
         return self.options.get("output", "")
 
     def has(self, *names: str) -> bool:
-        """One of these options is given, and not as false."""
+        """Return whether any of these options is present and not "false"."""
         return any(self.options.get(name, "false") != "false" for name in names)
 
 
 def parse(arguments: Sequence[str]) -> CommandLine:
-    """Take a command line apart, as pflag does: `--name value`, `--name=value`, `-o value`, `-ovalue`."""
-    words: list[str] = []
+    """Parse arguments as Go's pflag does: `--name value`, `--name=value`, `-o value`, `-ovalue`."""
+    positionals: list[str] = []
     options: dict[str, str] = {}
     rest = list(arguments)
     while rest:
         argument = rest.pop(0)
         if argument == "--":
-            words += rest
+            positionals += rest
             break
         if not argument.startswith("-") or argument == "-":
-            words.append(argument)
+            positionals.append(argument)
             continue
         name, value = _option(argument)
         if value is None:
             value = rest.pop(0) if name in _WITH_VALUE and rest else "true"
         options[name] = value
-    return CommandLine(tuple(words), options)
+    return CommandLine(tuple(positionals), options)
 
 
 def _option(argument: str) -> tuple[str, str | None]:

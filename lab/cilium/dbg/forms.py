@@ -1,4 +1,4 @@
-"""What all answers have in common: JSON as Go writes it, tables as its tabwriter does, and times."""
+"""Format JSON, tables, times and booleans as Go's standard library does."""
 
 from __future__ import annotations
 
@@ -11,35 +11,35 @@ from lab.cilium.state import NEVER
 
 
 def to_json(value: object) -> str:
-    """JSON with two blanks of indentation and sorted keys."""
+    """Serialize with two-space indentation and sorted keys."""
     return json.dumps(value, indent=2, sort_keys=True, ensure_ascii=False) + "\n"
 
 
 def set_fields(**fields: Any) -> dict[str, Any]:
-    """An object without its zero values, as Go's `omitempty` leaves them out; underscores become hyphens."""
+    """Return the fields that Go's `omitempty` would keep, with hyphens for the underscores in their names."""
     return {name.replace("_", "-"): value for name, value in fields.items() if value}
 
 
 def table(rows: Iterable[Sequence[str]]) -> str:
-    """Columns that are as wide as their widest cell, three blanks apart."""
-    known = [tuple(row) for row in rows]
-    widths = [max(len(row[k]) for row in known if len(row) > k) for k in range(max(map(len, known), default=0))]
-    lines = ("".join(cell.ljust(width + 3) for cell, width in zip(row, widths, strict=False)).rstrip() for row in known)
+    """Format rows as left-aligned columns, three spaces apart."""
+    cells = [tuple(row) for row in rows]
+    widths = [max(len(row[k]) for row in cells if len(row) > k) for k in range(max(map(len, cells), default=0))]
+    lines = ("".join(cell.ljust(width + 3) for cell, width in zip(row, widths, strict=False)).rstrip() for row in cells)
     return "".join(f"{line}\n" for line in lines)
 
 
 def timestamp(moment: datetime) -> str:
-    """RFC 3339 with milliseconds."""
+    """Format a time as RFC 3339 in UTC, with milliseconds."""
     return moment.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def ago(moment: datetime, now: datetime) -> str:
-    """How long ago something was: "never", "12s ago", "3m12s ago"."""
+    """Format the time since an event: "never", "12s ago", "3m12s ago"."""
     return "never" if moment == NEVER else f"{duration(now - moment)} ago"
 
 
 def duration(span: timedelta) -> str:
-    """A time span as Go prints it, in whole seconds: "3m12s"."""
+    """Format a duration in whole seconds: "3m12s"."""
     seconds = max(0, int(span.total_seconds()))
     hours, minutes = seconds // 3600, seconds // 60 % 60
     if hours:
@@ -48,5 +48,5 @@ def duration(span: timedelta) -> str:
 
 
 def truth(value: bool) -> str:
-    """A truth value as Go prints it."""
+    """Return "true" or "false"."""
     return "true" if value else "false"

@@ -1,4 +1,4 @@
-"""`cilium-health status`."""
+"""Render the output of `cilium-health status`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from lab.cilium.state import AddressHealth, HealthReport, PathHealth
 
 
 def health_json(report: HealthReport) -> str:
-    """The JSON form; a path without a status is reachable."""
+    """Render the report as JSON. A successful probe has no `status` field."""
     return to_json(
         {
             "local": {"name": report.local},
@@ -34,7 +34,7 @@ def health_json(report: HealthReport) -> str:
 
 
 def health_text(report: HealthReport, now: datetime) -> str:
-    """The text form."""
+    """Render the report as text."""
     return "".join(f"{line}\n" for line in _lines(report, now))
 
 
@@ -54,8 +54,8 @@ def _lines(report: HealthReport, now: datetime) -> Iterator[str]:
 def _path_lines(address: AddressHealth) -> Iterator[str]:
     for name, path in (("ICMP to stack", address.icmp), ("HTTP to agent", address.http)):
         heading = f"      {name}:".ljust(24)
-        told = path.status or f"OK, RTT={_latency(path.latency_ns)}"
-        yield f"{heading}{told}"
+        result = path.status or f"OK, RTT={_latency(path.latency_ns)}"
+        yield f"{heading}{result}"
 
 
 def _latency(nanoseconds: int) -> str:

@@ -1,4 +1,4 @@
-"""`cilium-dbg kvstore`: reads and writes a real store, with the credentials that a settings file names."""
+"""Implement `cilium-dbg kvstore get|set|delete` against a real etcd."""
 
 from __future__ import annotations
 
@@ -15,15 +15,11 @@ from lab.cilium.settings import EtcdSettings, SettingsError, read_settings, spli
 
 
 class FileMissingError(Exception):
-    """A file that is asked for cannot be read; the text is as Go says it."""
+    """A file cannot be read. The message imitates Go's."""
 
 
 def read_file(root: Path, path: PurePosixPath) -> bytes:
-    """A file of the pod that asks.
-
-    Raises:
-        FileMissingError: it cannot be read.
-    """
+    """Read an absolute path under `root`, the calling pod's root directory. Raises FileReadError."""
     try:
         return (root / path.relative_to("/")).read_bytes()
     except (OSError, ValueError) as error:
@@ -31,24 +27,21 @@ def read_file(root: Path, path: PurePosixPath) -> bytes:
         raise FileMissingError(f"open {path}: {reason}") from error
 
 
-def read_tls(root: Path, told: EtcdSettings) -> Tls:
-    """The certificates that settings name.
-
-    Raises:
-        FileMissingError: one cannot be read.
-    """
-    ca, certificate, key = (read_file(root, path) if path else b"" for path in (told.ca, told.certificate, told.key))
+def read_tls(root: Path, settings: EtcdSettings) -> Tls:
+    """Read the certificates and key that an etcd configuration references. Raises FileReadError."""
+    ca, certificate, key = (
+        read_file(root, path) if path else b"" for path in (settings.ca, settings.certificate, settings.key)
+    )
     return Tls(ca, certificate, key)
 
 
 async def kvstore(command: CommandLine, root: Path, agent: Agent) -> Reply:
-    """The answer to `kvstore get|set|delete`.
+    """Run a `kvstore` subcommand.
 
     Args:
-        command: the words "kvstore", what to do, and the key (of `set` also as --key); with
-            --kvstore-opt etcd.config=FILE.
-        root: where the files of the pod that asks are seen.
-        agent: from whose node the store is reached.
+        command: `kvstore ACTION KEY --kvstore etcd --kvstore-opt etcd.config=FILE`; `set` also accepts `--key`.
+        root: the calling pod's root directory.
+        agent: provides the network namespace and name resolution.
     """
     match command.words[1:]:
         case ["set" as action] if key := command.options.get("key", ""):
@@ -58,15 +51,15 @@ async def kvstore(command: CommandLine, root: Path, agent: Agent) -> Reply:
         case [("get" | "set" | "delete"), *_]:
             return failure("Error: Please specify a key")
         case _:
-            return failure("Error: unknown command; known are: get, set, delete")
+            return failure("Error: unknown command; expected get, set or delete")
     name, _, config = command.options.get("kvstore-opt", "").partition("=")
     if command.options.get("kvstore") != "etcd" or name != "etcd.config":
-        return failure("Error: Unable to setup kvstore: say which, by --kvstore etcd --kvstore-opt etcd.config=FILE")
+        return failure("Error: Unable to setup kvstore: specify --kvstore etcd --kvstore-opt etcd.config=FILE")
     try:
-        told = read_settings(read_file(root, PurePosixPath(config)).decode(errors="replace"))
-        _, host, port = split_endpoint(told.endpoints[0])
+        settings = read_settings(read_file(root, PurePosixPath(config)).decode(errors="replace"))
+        _, host, port = split_endpoint(settings.endpoints[0])
         target = Target(agent.namespace, host, agent.resolve(host), port)
-        client = await EtcdClient.connect(target, read_tls(root, told))
+        client = await EtcdClient.connect(target, read_tls(root, settings))
     except (FileMissingError, SettingsError, EtcdError) as error:
         return failure(f"Error: Unable to setup kvstore: {error}")
     async with client:
@@ -78,10 +71,10 @@ async def kvstore(command: CommandLine, root: Path, agent: Agent) -> Reply:
 
 async def _get(client: EtcdClient, key: str, command: CommandLine) -> Reply:
     if command.has("recursive"):
-        found = (await client.get_prefix(key)).items
+        rows = (await client.get_prefix(key)).items
         if command.output == "json":
-            return Reply(to_json({row.key: _entry(row) for row in found}))
-        return Reply("".join(f"{row.key} => {_text(row.value)}\n" for row in found))
+            return Reply(to_json({row.key: _entry(row) for row in rows}))
+        return Reply("".join(f"{row.key} => {_text(row.value)}\n" for row in rows))
     row = await client.get(key)
     if row is None:
         return failure(f"Error: key {key} is not found")

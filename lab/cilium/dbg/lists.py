@@ -1,4 +1,4 @@
-"""The lists that `cilium-dbg` prints: nodes, tunnels, addresses, identities, endpoints, services."""
+"""Render the `cilium-dbg` list commands: nodes, tunnels, ipcache, identities, endpoints and services."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ _POLICY_ENABLED = {(False, False): "none", (True, False): "ingress", (False, Tru
 
 
 def nodes_json(state: AgentState) -> str:
-    """`node list -o json`."""
+    """Render `node list -o json`."""
     return to_json([_node(state, node) for node in state.nodes])
 
 
 def nodes_text(state: AgentState) -> str:
-    """`node list`."""
+    """Render `node list`."""
     with_source = state.minor >= (1, 15)
     heading = ["Name", "IPv4 Address", "Endpoint CIDR", "IPv6 Address", "Endpoint CIDR"]
     rows = [
@@ -51,23 +51,23 @@ def _node(state: AgentState, node: NodeEntry) -> dict[str, Any]:
 
 
 def tunnels_json(state: AgentState) -> str:
-    """`bpf tunnel list -o json`."""
+    """Render `bpf tunnel list -o json`."""
     return to_json({str(entry.prefix.network_address): [f"{entry.endpoint}:0"] for entry in state.tunnels})
 
 
 def tunnels_text(state: AgentState) -> str:
-    """`bpf tunnel list`."""
+    """Render `bpf tunnel list`."""
     rows = [[str(entry.prefix.network_address), f"{entry.endpoint}:0"] for entry in state.tunnels]
     return table([["TUNNEL", "VALUE"], *rows])
 
 
 def ipcache_json(state: AgentState) -> str:
-    """`bpf ipcache list -o json`."""
+    """Render `bpf ipcache list -o json`."""
     return to_json({str(entry.prefix): [_ipcache_value(state, entry)] for entry in state.ipcache})
 
 
 def ipcache_text(state: AgentState) -> str:
-    """`bpf ipcache list`."""
+    """Render `bpf ipcache list`."""
     rows = [[str(entry.prefix), _ipcache_value(state, entry)] for entry in state.ipcache]
     return table([["IP PREFIX/ADDRESS", "IDENTITY"], *rows])
 
@@ -83,7 +83,7 @@ def _ipcache_value(state: AgentState, entry: IpcacheEntry) -> str:
 
 
 def identities_json(state: AgentState) -> str:
-    """`identity list -o json`."""
+    """Render `identity list -o json`."""
     return to_json(
         [
             {
@@ -97,7 +97,7 @@ def identities_json(state: AgentState) -> str:
 
 
 def identities_text(state: AgentState) -> str:
-    """`identity list`."""
+    """Render `identity list`."""
     rows = [["ID", "LABELS (source:key[=value])"]]
     for identity in state.identities:
         first, *others = identity.labels or ("",)
@@ -106,12 +106,12 @@ def identities_text(state: AgentState) -> str:
 
 
 def endpoints_json(state: AgentState) -> str:
-    """`endpoint list -o json`."""
+    """Render `endpoint list -o json`."""
     return to_json([_endpoint(state, endpoint) for endpoint in state.endpoints])
 
 
 def endpoints_text(state: AgentState) -> str:
-    """`endpoint list`."""
+    """Render `endpoint list`."""
     rows = [
         ["ENDPOINT", "POLICY (ingress)", "POLICY (egress)", "IDENTITY", "LABELS (source:key[=value])", "IPv6", "IPv4"],
         ["", "ENFORCEMENT", "ENFORCEMENT", "", "", "", ""],
@@ -119,9 +119,9 @@ def endpoints_text(state: AgentState) -> str:
     rows[0].append("STATUS")
     for endpoint in state.endpoints:
         first, *others = endpoint.labels or ("",)
-        enforcement = ["Enabled" if policed else "Disabled" for policed in endpoint.policed]
-        numbers = [str(endpoint.id), *enforcement, str(endpoint.identity)]
-        rows.append([*numbers, first, "", str(endpoint.address), endpoint.state])
+        enforcement = ["Enabled" if enforced else "Disabled" for enforced in endpoint.policed]
+        cells = [str(endpoint.id), *enforcement, str(endpoint.identity)]
+        rows.append([*cells, first, "", str(endpoint.address), endpoint.state])
         rows += [["", "", "", "", label] for label in others]
     return table(rows)
 
@@ -152,12 +152,12 @@ def _endpoint(state: AgentState, endpoint: EndpointEntry) -> dict[str, Any]:
 
 
 def services_json(state: AgentState) -> str:
-    """`service list -o json`."""
+    """Render `service list -o json`."""
     return to_json([_service(service) for service in state.services])
 
 
 def services_text(state: AgentState) -> str:
-    """`service list`."""
+    """Render `service list`."""
     rows = [["ID", "Frontend", "Service Type", "Backend"]]
     for service in state.services:
         protocol = f"/{service.protocol}" if state.minor >= (1, 17) else ""

@@ -1,4 +1,4 @@
-"""`cilium-dbg policy get`: the rules that an agent has taken, as Cilium's API tells them."""
+"""Render `cilium-dbg policy get`: the rules that an agent has imported."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ _SECTIONS = ("ingress", "ingressDeny", "egress", "egressDeny")
 
 
 def policies_json(state: AgentState) -> str:
-    """`policy get -o json`: the rules are a text in it."""
+    """Render `policy get -o json`, which embeds the rules as a JSON string."""
     return to_json({"policy": _rules(state).rstrip("\n"), "revision": state.policy_revision})
 
 
 def policies_text(state: AgentState) -> str:
-    """`policy get`."""
+    """Render `policy get`."""
     return f"{_rules(state)}Revision: {state.policy_revision}\n"
 
 
@@ -29,9 +29,11 @@ def _rules(state: AgentState) -> str:
 
 
 def _of_policy(entry: PolicyEntry) -> Iterator[dict[str, Any]]:
-    words = {"derived-from": _KINDS[entry.kind], "name": entry.name, "namespace": entry.namespace, "uid": entry.uid}
+    origin = {"derived-from": _KINDS[entry.kind], "name": entry.name, "namespace": entry.namespace, "uid": entry.uid}
     labels = [
-        {"key": f"io.cilium.k8s.policy.{key}", "source": "k8s", "value": value} for key, value in words.items() if value
+        {"key": f"io.cilium.k8s.policy.{key}", "source": "k8s", "value": value}
+        for key, value in origin.items()
+        if value
     ]
     for spec in entry.specs:
         subject = _with_sources(spec.get("endpointSelector") or spec.get("podSelector") or {})
@@ -43,19 +45,19 @@ def _of_policy(entry: PolicyEntry) -> Iterator[dict[str, Any]]:
 
 def _rule(rule: Mapping[str, Any]) -> dict[str, Any]:
     return {
-        field: [_with_sources(each) for each in value] if field in _PEERS and value else value
+        field: [_with_sources(selector) for selector in value] if field in _PEERS and value else value
         for field, value in rule.items()
     }
 
 
 def _with_sources(selector: Mapping[str, Any]) -> dict[str, Any]:
-    """A selector whose labels all say where they come from, `any` where the policy does not say."""
-    found: dict[str, Any] = {}
+    """Prefix each label key of a selector with its source, which defaults to `any`."""
+    qualified: dict[str, Any] = {}
     if selector.get("matchLabels"):
-        found["matchLabels"] = {_source(key): value for key, value in selector["matchLabels"].items()}
+        qualified["matchLabels"] = {_source(key): value for key, value in selector["matchLabels"].items()}
     if selector.get("matchExpressions"):
-        found["matchExpressions"] = [{**row, "key": _source(row["key"])} for row in selector["matchExpressions"]]
-    return found
+        qualified["matchExpressions"] = [{**row, "key": _source(row["key"])} for row in selector["matchExpressions"]]
+    return qualified
 
 
 def _source(key: str) -> str:

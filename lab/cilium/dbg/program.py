@@ -1,7 +1,7 @@
 #!/usr/bin/env -S python3 -I -S
-"""`cilium-dbg`, `cilium` and `cilium-health`: asks the node's agent and prints what it says.
+"""Forward a `cilium-dbg`, `cilium` or `cilium-health` command line to the node's agent and print the reply.
 
-Stands alone, with nothing but the standard library: it runs in the agent's pod.
+This script runs in the agent's pod, so it uses only the standard library.
 """
 
 import json
@@ -13,16 +13,16 @@ SOCKET = "/var/run/cilium/cilium.sock"
 
 
 def main() -> int:
-    """Ask, print, and return the exit code."""
+    """Run the command and return its exit code."""
     program = sys.argv[0].rpartition("/")[2]
     try:
-        with socket.socket(socket.AF_UNIX) as end:
-            end.connect(SOCKET)
-            end.sendall(json.dumps({"argv": [program, *sys.argv[1:]]}).encode() + b"\n")
-            with end.makefile("rb") as answer:
-                reply = json.loads(answer.readline())
+        with socket.socket(socket.AF_UNIX) as sock:
+            sock.connect(SOCKET)
+            sock.sendall(json.dumps({"argv": [program, *sys.argv[1:]]}).encode() + b"\n")
+            with sock.makefile("rb") as stream:
+                reply = json.loads(stream.readline())
     except (OSError, ValueError) as error:
-        reason = os.strerror(error.errno).lower() if isinstance(error, OSError) and error.errno else "no answer"
+        reason = os.strerror(error.errno).lower() if isinstance(error, OSError) and error.errno else "no response"
         sys.stderr.write(
             f"Error: Cannot reach the agent: dial unix {SOCKET}: connect: {reason}\nIs the agent running?\n"
         )

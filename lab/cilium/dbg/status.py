@@ -1,4 +1,4 @@
-"""`cilium-dbg status`."""
+"""Render the output of `cilium-dbg status`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _HEADING = 25
 
 @dataclass(frozen=True)
 class StatusOptions:
-    """What the text is to show beyond the usual."""
+    """The `--all-*` flags, which add detail to the text output."""
 
     all_addresses: bool = False
     all_clusters: bool = False
@@ -25,35 +25,35 @@ class StatusOptions:
 
 
 def agent_state(state: AgentState) -> tuple[str, str]:
-    """The state of the agent as a whole, and its words."""
+    """Return the agent's overall (state, message)."""
     if state.kubernetes_error:
         return FAILURE, f"Kubernetes service is not ready: {state.kubernetes_error}"
     return OK, f"{state.version} (v{state.version})"
 
 
 def status_json(state: AgentState) -> str:
-    """The JSON form, which has everything whatever is asked for."""
+    """Render `status -o json`, which ignores the `--all-*` flags."""
     return to_json(_model(state))
 
 
 def brief_text(state: AgentState) -> str:
-    """One line: OK, or what is wrong."""
-    word, message = agent_state(state)
-    return "OK\n" if word == OK else f"error: {message}\n"
+    """Render `status --brief`: "OK" or the error."""
+    status, message = agent_state(state)
+    return "OK\n" if status == OK else f"error: {message}\n"
 
 
 def status_text(state: AgentState, options: StatusOptions, now: datetime) -> str:
-    """The text form."""
+    """Render `status` as text."""
     return "".join(f"{line.rstrip()}\n" for line in _lines(state, options, now))
 
 
 def _model(state: AgentState) -> dict[str, Any]:
-    word, message = agent_state(state)
+    status, message = agent_state(state)
     settings = state.settings
     minimum, maximum = _identity_range(state)
     kubernetes = (FAILURE, state.kubernetes_error) if state.kubernetes_error else (OK, state.kubernetes_version)
     model: dict[str, Any] = {
-        "cilium": {"state": word, "msg": message},
+        "cilium": {"state": status, "msg": message},
         "cluster": {"ciliumHealth": {"state": _health_daemon(settings)}, "self": _self(state)},
         "cluster-mesh": _mesh(state),
         "controllers": [_controller(controller) for controller in state.controllers],
@@ -137,13 +137,13 @@ def _controller(controller: ControllerState) -> dict[str, Any]:
 
 
 def _lines(state: AgentState, options: StatusOptions, now: datetime) -> Iterator[str]:
-    word, message = agent_state(state)
+    status, message = agent_state(state)
     settings = state.settings
     kubernetes = (FAILURE, state.kubernetes_error) if state.kubernetes_error else (OK, state.kubernetes_version)
     yield _row("KVStore", DISABLED)
     yield _row("Kubernetes", f"{kubernetes[0]}   {kubernetes[1]}")
     yield _row("KubeProxyReplacement", settings.get("kube-proxy-replacement", "false").capitalize())
-    yield _row("Cilium", f"{word}   {message}")
+    yield _row("Cilium", f"{status}   {message}")
     yield _row("Cilium health daemon", _health_daemon(settings))
     yield _row("IPAM", _ipam(state))
     if options.all_addresses:
@@ -180,25 +180,25 @@ def _mesh_lines(state: AgentState, options: StatusOptions, now: datetime) -> Ite
 
 def _remote_lines(state: AgentState, remote: RemoteState, now: datetime) -> Iterator[str]:
     exports = state.minor >= (1, 17)
-    losses = "failures" if state.minor < (1, 16) else "reconnections"
+    counter_name = "failures" if state.minor < (1, 16) else "reconnections"
     counts = f"{remote.nodes} nodes, {remote.endpoints} endpoints, {remote.identities} identities"
     counts += f", {remote.services} services" + (", 0 MCS-API service exports" if exports else "")
     last = "never" if remote.last_failure == NEVER else ago(remote.last_failure, now)
-    word = "ready" if remote.ready else "not-ready"
-    yield f"   {remote.name}: {word}, {counts}, {remote.failures} {losses} (last: {last})"
+    readiness = "ready" if remote.ready else "not-ready"
+    yield f"   {remote.name}: {readiness}, {counts}, {remote.failures} {counter_name} (last: {last})"
     yield f"   └  {remote.status}"
     if remote.config is None:
         yield "   └  remote configuration: expected=unknown, retrieved=unknown"
     else:
         config = remote.config
-        told = f"expected={truth(config.required)}, retrieved={truth(config.retrieved)}"
+        details = f"expected={truth(config.required)}, retrieved={truth(config.retrieved)}"
         if config.retrieved:
-            told += f", cluster-id={config.cluster_id}, kvstoremesh={truth(config.kvstoremesh)}"
-            told += f", sync-canaries={truth(config.sync_canaries)}"
+            details += f", cluster-id={config.cluster_id}, kvstoremesh={truth(config.kvstoremesh)}"
+            details += f", sync-canaries={truth(config.sync_canaries)}"
             if exports:
-                words = {None: "unsupported", True: "enabled", False: "disabled"}
-                told += f", service-exports={words[config.service_exports]}"
-        yield f"   └  remote configuration: {told}"
+                export_states = {None: "unsupported", True: "enabled", False: "disabled"}
+                details += f", service-exports={export_states[config.service_exports]}"
+        yield f"   └  remote configuration: {details}"
     synced = remote.synced
     yield (
         f"   └  synchronization status: nodes={truth(synced.nodes)}, endpoints={truth(synced.endpoints)}, "
@@ -218,7 +218,7 @@ def _controller_lines(state: AgentState, options: StatusOptions) -> Iterator[str
 
 
 def health_lines(report: HealthReport, now: datetime, *, everything: bool = False) -> Iterator[str]:
-    """How many nodes are reachable, and which are not."""
+    """Yield the "Cluster health" section, which lists the unreachable nodes or, on request, all nodes."""
     reached = sum(node.reachable for node in report.nodes)
     probed = f"({ago(report.timestamp, now)})" if everything else f"({timestamp(report.timestamp)})"
     yield _row("Cluster health", f"{reached}/{len(report.nodes)} reachable   {probed}")
@@ -229,8 +229,8 @@ def health_lines(report: HealthReport, now: datetime, *, everything: bool = Fals
         host = "reachable" if not node.host.icmp.status and not node.host.http.status else "unreachable"
         endpoint = "unknown"
         if node.endpoint is not None:
-            answered = not node.endpoint.icmp.status and not node.endpoint.http.status
-            endpoint = "reachable" if answered else "unreachable"
+            responded = not node.endpoint.icmp.status and not node.endpoint.http.status
+            endpoint = "reachable" if responded else "unreachable"
         yield f"  {node.name}   {node.host.address}   {host}   {endpoint}"
 
 

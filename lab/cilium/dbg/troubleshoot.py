@@ -1,4 +1,4 @@
-"""`cilium-dbg troubleshoot clustermesh`: tries what the settings say, step by step, and says how far it comes."""
+"""Implement `cilium-dbg troubleshoot clustermesh`: test DNS, TCP, TLS and etcd access for each remote cluster."""
 
 from __future__ import annotations
 
@@ -19,21 +19,21 @@ from lab.cilium.settings import FOLDER, EtcdSettings, SettingsError, configured_
 GOOD, BAD, NOTE = "✅", "❌", "ℹ️ "
 
 
-async def troubleshoot(names: Collection[str], own: str, root: Path, agent: Agent) -> Reply:
-    """The report on these clusters, or on all that are configured. It exits with 0 whatever it finds.
+async def troubleshoot(names: Collection[str], local_cluster: str, root: Path, agent: Agent) -> Reply:
+    """Return the connectivity report. The exit code is 0 even if a step fails.
 
     Args:
-        names: the clusters to look at; none for all.
-        own: the name of the agent's own cluster, which is passed over.
-        root: where the files of the pod that asks are seen.
-        agent: from whose node the stores are reached.
+        names: the clusters to test; empty for all configured clusters.
+        local_cluster: the agent's cluster, which is skipped.
+        root: the calling pod's root directory.
+        agent: provides the network namespace and name resolution.
     """
-    found = {name: text for name, text in configured_clusters(agent.settings_folder).items() if name != own}
-    lines = [f"Found {len(found)} cluster configurations", ""]
-    for name in names or found:
+    configs = {name: text for name, text in configured_clusters(agent.settings_folder).items() if name != local_cluster}
+    lines = [f"Found {len(configs)} cluster configurations", ""]
+    for name in names or configs:
         lines += [f'Cluster "{name}":']
-        if name in found:
-            lines += [line async for line in _cluster(name, found[name], root, agent)]
+        if name in configs:
+            lines += [line async for line in _cluster(name, configs[name], root, agent)]
         else:
             lines += [f"{BAD} Configuration not found"]
         lines.append("")
@@ -44,14 +44,14 @@ async def _cluster(name: str, text: str, root: Path, agent: Agent) -> AsyncItera
     yield f"📄 Configuration path: {FOLDER / name}"
     yield ""
     try:
-        told = read_settings(text)
+        settings = read_settings(text)
     except SettingsError as error:
         yield f"{BAD} Cannot parse etcd configuration: {error}"
         return
-    tls = Tls(_content(root, told, "ca"), _content(root, told, "certificate"), _content(root, told, "key"))
+    tls = Tls(_content(root, settings, "ca"), _content(root, settings, "certificate"), _content(root, settings, "key"))
     yield "🔌 Endpoints:"
     cluster_id, problem = 0, ""
-    for endpoint in told.endpoints:
+    for endpoint in settings.endpoints:
         _, host, port = split_endpoint(endpoint)
         yield f"   - {endpoint}"
         addresses = agent.resolve(host)
@@ -65,7 +65,7 @@ async def _cluster(name: str, text: str, root: Path, agent: Agent) -> AsyncItera
                 yield f"     {GOOD} TCP connection successfully established to {client.peer}"
                 yield f"     {GOOD} TLS connection successfully established to {client.peer}"
                 yield f"     {NOTE} Negotiated TLS version: {client.protocol}"
-                with suppress(PermissionDeniedError):  # newer stores tell their version to administrators alone
+                with suppress(PermissionDeniedError):  # newer etcd releases restrict Status to administrators
                     yield f"     {NOTE} Etcd server version: {await client.version()}"
                 try:
                     cluster_id = (await client.get_prefix(keys.HEARTBEAT)).cluster
@@ -81,9 +81,9 @@ async def _cluster(name: str, text: str, root: Path, agent: Agent) -> AsyncItera
             yield f"     {BAD} {problem}"
     yield ""
     yield "🔑 Digital certificates:"
-    for line in _certificate_lines("TLS Root CA certificates", root, told, "ca"):
+    for line in _certificate_lines("TLS Root CA certificates", root, settings, "ca"):
         yield line
-    for line in _certificate_lines("TLS client certificates", root, told, "certificate"):
+    for line in _certificate_lines("TLS client certificates", root, settings, "certificate"):
         yield line
     yield ""
     yield "⚙️ Etcd client:"
@@ -94,19 +94,19 @@ async def _cluster(name: str, text: str, root: Path, agent: Agent) -> AsyncItera
         yield f"   {BAD} Failed to establish connection: {problem}"
 
 
-def _content(root: Path, told: EtcdSettings, name: str) -> bytes:
-    path = getattr(told, name)
+def _content(root: Path, settings: EtcdSettings, name: str) -> bytes:
+    path = getattr(settings, name)
     try:
         return read_file(root, path) if path is not None else b""
     except FileMissingError:
-        return b""  # told below, with the certificates
+        return b""  # reported in the certificates section
 
 
-def _certificate_lines(title: str, root: Path, told: EtcdSettings, name: str) -> Iterator[str]:
-    path = getattr(told, name)
+def _certificate_lines(title: str, root: Path, settings: EtcdSettings, name: str) -> Iterator[str]:
+    path = getattr(settings, name)
     try:
         if path is None:
-            raise FileMissingError("none is configured")
+            raise FileMissingError("not configured")
         certificates = x509.load_pem_x509_certificates(read_file(root, path))
     except (FileMissingError, ValueError) as error:
         yield f"   {BAD} {title}: {error}"

@@ -1,7 +1,7 @@
-"""Keeps a node's packet filter as the policies of its cluster want it, while the node's agent lives.
+"""Keep a node's nftables policy table in sync with its cluster's policies while the Cilium agent runs.
 
-What is loaded stays when the agent ends. The next one leaves it alone until it knows as much as the one before did: an
-agent that has not yet heard of the other clusters' pods would shut them out.
+The table stays in force when the agent stops. A restarted agent replaces it only after the remote clusters have synced
+or the wait has timed out, because it would otherwise deny remote pods that it has not learned yet.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ log = logging.getLogger(__name__)
 
 TABLE = "ip cilium-policy"
 SYNC_S = 60.0
-"""For how long a new agent waits for the other clusters (`clustermesh-sync-timeout`)."""
+"""How long a restarted agent waits for the remote clusters (`clustermesh-sync-timeout`)."""
 
 ADMITTED_WITHIN_S = 5.0
-"""For how long a new pod waits for its rules, before it does without."""
+"""How long a new pod waits for its rules before it is connected without them."""
 
 _SETTLE_S = 0.02
 _RETRY_FIRST_S, _RETRY_MOST_S = 0.1, 2.0
@@ -43,7 +43,7 @@ _RETRY_FIRST_S, _RETRY_MOST_S = 0.1, 2.0
 
 @dataclass(frozen=True)
 class View:
-    """What an agent sees at a moment: its node's pods, all nodes, and the other clusters."""
+    """An agent's current local endpoints, known nodes and remote clusters."""
 
     endpoints: Collection[EndpointEntry]
     nodes: Iterable[NodeEntry]
@@ -51,16 +51,16 @@ class View:
 
 
 class PolicyEnforcer:
-    """One node's policy during one life of its agent.
+    """Enforces policy on one node for one agent instance.
 
     Args:
-        node: the node's name, for the log.
-        netns: its network namespace.
-        watch: the cluster's objects.
-        dialect: what policies mean to the agent.
-        settings: cilium-config.
-        view: what the agent sees now.
-        changed: set whenever something has changed that policy may depend on.
+        node: the node name, for logging.
+        netns: the node's network namespace.
+        watch: the cluster's resources.
+        semantics: the agent's version-dependent behavior.
+        settings: the data of cilium-config.
+        view: returns the agent's current state.
+        changed: set whenever an input of policy changes.
     """
 
     def __init__(
@@ -68,7 +68,7 @@ class PolicyEnforcer:
         node: str,
         netns: str,
         watch: ClusterWatch,
-        dialect: Dialect,
+        semantics: Dialect,
         settings: dict[str, str],
         view: Callable[[], View],
         changed: asyncio.Event,
@@ -76,7 +76,7 @@ class PolicyEnforcer:
         self._node = node
         self._netns = netns
         self._watch = watch
-        self._dialect = dialect
+        self._dialect = semantics
         self._config = settings
         self._view = view
         self._said: set[str] = set()
@@ -85,23 +85,23 @@ class PolicyEnforcer:
         self._read: tuple[tuple[PolicySpec, ...], tuple[PolicyEntry, ...]] = ((), ())
         self._revision = 1
         self._changed = changed
-        self._admitted: dict[str, LocalPod] = {}  # by device, pods that are no endpoints yet
+        self._admitted: dict[str, LocalPod] = {}  # pods without a CiliumEndpoint yet, by device
         self._waiting: list[asyncio.Future[None]] = []
 
     @property
     def enforced(self) -> dict[IPv4Address, tuple[bool, bool]]:
-        """The node's pods that something polices: whether it does inwards, and outwards."""
+        """The (ingress, egress) enforcement flags by pod IP, for pods that have rules."""
         return {pod.address: (pod.ingress is not None, pod.egress is not None) for pod in self._loaded or ()}
 
     @property
     def failure(self) -> str:
-        """Why the kernel has not taken the rules, "" when it has."""
+        """The error of the last attempt to load the rules, or "" if it succeeded."""
         return self._refused
 
     async def admit(self, pod: KubeObject, labels: Labels, address: IPv4Address) -> None:
-        """Return once the node has the rules of a pod that is about to be connected: it is never open in between.
+        """Wait until a new pod's rules are loaded, so that it is not connected unprotected.
 
-        An agent that has only begun has pods connected at once: they are in the first rules that it loads.
+        Return immediately if the agent has not loaded its first table yet.
         """
         if self._loaded is None:
             return
@@ -113,59 +113,56 @@ class PolicyEnforcer:
         with suppress(TimeoutError):
             await asyncio.wait_for(loaded, ADMITTED_WITHIN_S)
 
-    async def run(self, others_known: asyncio.Event) -> None:
-        """Enforce until cancelled.
-
-        Args:
-            others_known: set once all other clusters have told everything.
+    async def run(self, remotes_synced: asyncio.Event) -> None:
+        """Enforce policy until cancelled. `remotes_synced` is set once all remote clusters have synced.
 
         Raises:
-            ValueError: the settings are not what the agent takes.
+            ValueError: the `enable-policy` setting is invalid.
         """
         settings = Settings.of(self._dialect.cluster, self._config)
         if settings.mode is Mode.NEVER:
             log.info("%s: policies are not enforced", self._node)
         if await asyncio.to_thread(kernel.has_table, self._netns, TABLE):
             try:
-                await asyncio.wait_for(others_known.wait(), SYNC_S)
+                await asyncio.wait_for(remotes_synced.wait(), SYNC_S)
             except TimeoutError:
-                log.warning("%s: policies are enforced without knowing all other clusters", self._node)
+                log.warning("%s: enforcing policy before all remote clusters have synced", self._node)
         backoff = Backoff(_RETRY_FIRST_S, _RETRY_MOST_S)
         while True:
             self._changed.clear()
             waiting, self._waiting = self._waiting, []
-            wanted = self._translate(settings)
-            if wanted != self._loaded:
+            desired = self._translate(settings)
+            if desired != self._loaded:
                 try:
-                    await asyncio.to_thread(kernel.load_rules, self._netns, TABLE, policy_table(TABLE, wanted))
+                    await asyncio.to_thread(kernel.load_rules, self._netns, TABLE, policy_table(TABLE, desired))
                 except kernel.KernelError as error:
                     self._waiting += waiting
                     self._refused = str(error)
                     log.warning("%s: %s", self._node, error)
                     await backoff.wait()
                     continue
-                self._loaded, self._refused = wanted, ""
+                self._loaded, self._refused = desired, ""
                 backoff.reset()
-            for pod in waiting:
-                if not pod.done():
-                    pod.set_result(None)
+            for future in waiting:
+                if not future.done():
+                    future.set_result(None)
             await self._changed.wait()
             await asyncio.sleep(_SETTLE_S)
 
     @property
     def policies(self) -> tuple[PolicyEntry, ...]:
-        """The policies that the agent has taken."""
+        """The imported policies."""
         return self._read[1]
 
     @property
     def revision(self) -> int:
-        """Counts their changes."""
+        """The policy revision, incremented whenever the imported policies change."""
         return self._revision
 
     def _read_policies(self) -> tuple[PolicySpec, ...]:
-        """The policies of the cluster that the agent takes; what it makes of the others is said in its log, once."""
+        """Parse the cluster's policies. Invalid ones are logged once and skipped."""
         specs: list[PolicySpec] = []
-        taken: list[PolicyEntry] = []
+        entries: list[PolicyEntry] = []
         for kind, objects in (
             ("cnp", self._watch.policies),
             ("ccnp", self._watch.cluster_policies),
@@ -173,19 +170,19 @@ class PolicyEnforcer:
         ):
             for obj in objects:
                 try:
-                    found = _read(kind, obj, self._dialect)
+                    parsed = _read(kind, obj, self._dialect)
                 except PolicyError as error:
                     self._say(str(error))
                     continue
-                specs += found
-                taken.append(_entry(kind, obj))
-                for note in (note for spec in found for note in spec.notes):
-                    self._say(note)
-        read = tuple(sorted(specs, key=lambda spec: spec.name)), tuple(taken)
-        if read != self._read:
-            self._read = read
+                specs += parsed
+                entries.append(_entry(kind, obj))
+                for warning in (warning for spec in parsed for warning in spec.notes):
+                    self._say(warning)
+        imported = tuple(sorted(specs, key=lambda spec: spec.name)), tuple(entries)
+        if imported != self._read:
+            self._read = imported
             self._revision += 1
-        return read[0]
+        return imported[0]
 
     def _translate(self, settings: Settings) -> tuple[PolicedPod, ...]:
         view, policies = self._view(), self._read_policies()
@@ -209,8 +206,8 @@ class PolicyEnforcer:
             log.warning("%s: %s", self._node, text)
 
 
-def _read(kind: str, obj: KubeObject, dialect: Dialect) -> tuple[PolicySpec, ...]:
-    return (read_network_policy(obj, dialect),) if kind == "knp" else read_policy(obj, dialect)
+def _read(kind: str, obj: KubeObject, semantics: Dialect) -> tuple[PolicySpec, ...]:
+    return (read_network_policy(obj, semantics),) if kind == "knp" else read_policy(obj, semantics)
 
 
 def _entry(kind: str, obj: KubeObject) -> PolicyEntry:

@@ -1,7 +1,6 @@
-"""Whom an agent knows by which address: its ipcache, with the labels of the identities in it.
+"""Map IP addresses to identity labels, as an agent's ipcache does, to resolve policy selectors.
 
-A pod of another cluster is known as that cluster's store tells it, and as long as the agent remembers what it told. An
-address that is not known is the world's.
+Remote pods come from the cached kvstore contents of their clusters. An unknown address has the `world` identity.
 """
 
 from __future__ import annotations
@@ -22,46 +21,46 @@ _KUBE_API_SERVER = f"{RESERVED}:kube-apiserver"
 _NODE_LABELS = frozenset({f"{RESERVED}:host", f"{RESERVED}:remote-node"})
 
 NamedPorts = Mapping[tuple[str, str], int]
-"""A container's ports by name and protocol ("http", "tcp")."""
+"""Port numbers by (name, lowercase protocol)."""
 
 
 @dataclass(frozen=True)
 class Known:
-    """All addresses that have an identity.
+    """All addresses that have a security identity.
 
     Attributes:
-        labels: of the identity behind each address; none where the identity itself is not known.
-        ports: of the own cluster's pods that have ports with names.
+        labels: the identity labels of each address; empty if the identity itself is unknown.
+        ports: the named ports of the local cluster's pods.
     """
 
     labels: Mapping[IPv4Address, Labels]
     ports: Mapping[IPv4Address, NamedPorts] = field(default_factory=dict)
 
     def selected(self, selector: Selector) -> frozenset[IPv4Network]:
-        """The addresses whose identities a selector picks."""
+        """Return the addresses whose identity matches a selector."""
         return self._where(selector.matches)
 
     def entity(self, name: str, cluster: str) -> frozenset[IPv4Network]:
-        """The addresses of an entity, except for those of which the agent knows nothing (`all`, `world`)."""
+        """Return the addresses of an entity other than `all` and `world`, which cannot be enumerated."""
         if name == "cluster":
-            of_cluster = has_value(CLUSTER_KEY, cluster)
-            return self._where(lambda labels: of_cluster.holds(labels) or any(map(_is_reserved, labels)))
+            in_cluster = has_value(CLUSTER_KEY, cluster)
+            return self._where(lambda labels: in_cluster.holds(labels) or any(map(_is_reserved, labels)))
         return self._where(lambda labels: f"{RESERVED}:{name}" in labels)
 
     @cached_property
     def addresses(self) -> frozenset[IPv4Network]:
-        """All of them."""
+        """All addresses, as /32 prefixes."""
         return frozenset(IPv4Network(int(address)) for address in self.labels)
 
     @cached_property
     def nodes(self) -> frozenset[IPv4Network]:
-        """Those of nodes."""
+        """The addresses of local and remote nodes."""
         return self._where(lambda labels: not _NODE_LABELS.isdisjoint(labels))
 
     def _where(self, matches: Callable[[Labels], bool]) -> frozenset[IPv4Network]:
-        # Replicas share an identity: each set of labels is looked at once.
-        picked = {labels for labels in set(self.labels.values()) if matches(labels)}
-        return frozenset(IPv4Network(int(address)) for address, labels in self.labels.items() if labels in picked)
+        # Replicas share an identity, so evaluate each label set only once.
+        matching = {labels for labels in set(self.labels.values()) if matches(labels)}
+        return frozenset(IPv4Network(int(address)) for address, labels in self.labels.items() if labels in matching)
 
 
 def _is_reserved(label: str) -> bool:
@@ -69,13 +68,7 @@ def _is_reserved(label: str) -> bool:
 
 
 def known_addresses(watch: ClusterWatch, nodes: Iterable[NodeEntry], remotes: Collection[RemoteCluster]) -> Known:
-    """What the agent of a cluster knows now, by its cluster's objects and what it has learnt of the others.
-
-    Args:
-        watch: the own cluster's objects.
-        nodes: all nodes that are known.
-        remotes: the other clusters.
-    """
+    """Build the ipcache from the local cluster's resources, all known nodes and the remote cluster caches."""
     labels: dict[IPv4Address, Labels] = {}
     api_servers = _api_servers(watch)
     for node in nodes:
@@ -84,19 +77,19 @@ def known_addresses(watch: ClusterWatch, nodes: Iterable[NodeEntry], remotes: Co
             labels[address] = (*role, _KUBE_API_SERVER) if address in api_servers else role
         if node.health is not None:
             labels[node.health] = RESERVED_LABELS[HEALTH]
-    own = {int(obj["metadata"]["name"]): keys.labels_of_identity(obj) for obj in watch.identities}
+    local_identities = {int(obj["metadata"]["name"]): keys.labels_of_identity(obj) for obj in watch.identities}
     for obj in watch.endpoints:
         if endpoint := keys.endpoint_of_object(obj):
-            labels[endpoint.address] = own.get(endpoint.identity, ())
+            labels[endpoint.address] = local_identities.get(endpoint.identity, ())
     for remote in remotes:
-        told = dict(remote.knowledge.identities.values())
+        remote_identities = dict(remote.knowledge.identities.values())
         for endpoint in remote.knowledge.endpoints.values():
-            labels[endpoint.address] = told.get(endpoint.identity, ())
+            labels[endpoint.address] = remote_identities.get(endpoint.identity, ())
     return Known(labels, _named_ports(watch.pods))
 
 
 def named_ports(pod: KubeObject) -> dict[tuple[str, str], int]:
-    """The ports of a pod's containers that have names."""
+    """Return a pod's named ports, by (name, lowercase protocol)."""
     return {
         (str(port["name"]), str(port.get("protocol") or "TCP").lower()): int(port["containerPort"])
         for container in pod["spec"].get("containers") or ()
@@ -106,16 +99,16 @@ def named_ports(pod: KubeObject) -> dict[tuple[str, str], int]:
 
 
 def _named_ports(pods: Iterable[KubeObject]) -> dict[IPv4Address, NamedPorts]:
-    found: dict[IPv4Address, NamedPorts] = {}
+    by_address: dict[IPv4Address, NamedPorts] = {}
     for pod in pods:
         address = (pod.get("status") or {}).get("podIP")
         if address and not pod["spec"].get("hostNetwork") and (ports := named_ports(pod)):
-            found[IPv4Address(address)] = ports
-    return found
+            by_address[IPv4Address(address)] = ports
+    return by_address
 
 
 def _api_servers(watch: ClusterWatch) -> frozenset[IPv4Address]:
-    """The addresses behind the Service `kubernetes`."""
+    """Return the endpoint addresses of the `kubernetes` Service."""
     return frozenset(
         IPv4Address(address)
         for obj in watch.slices

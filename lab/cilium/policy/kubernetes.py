@@ -1,4 +1,4 @@
-"""Reads Kubernetes' own NetworkPolicy objects, as a Cilium agent understands them."""
+"""Parse Kubernetes NetworkPolicy objects with Cilium's semantics."""
 
 from __future__ import annotations
 
@@ -22,12 +22,8 @@ from lab.cilium.policy.selectors import (
 _SIDES = {Direction.INGRESS: "from", Direction.EGRESS: "to"}
 
 
-def read_network_policy(obj: Mapping[str, Any], dialect: Dialect) -> PolicySpec:
-    """What a NetworkPolicy comes to.
-
-    Raises:
-        PolicyError: it is none.
-    """
+def read_network_policy(obj: Mapping[str, Any], semantics: Dialect) -> PolicySpec:
+    """Parse a NetworkPolicy. Raises InvalidPolicyError."""
     meta, spec = obj["metadata"], obj.get("spec") or {}
     name, namespace = f"knp/{meta['namespace']}/{meta['name']}", str(meta["namespace"])
     types = spec.get("policyTypes") or ["Ingress", *(["Egress"] if spec.get("egress") else [])]
@@ -38,46 +34,46 @@ def read_network_policy(obj: Mapping[str, Any], dialect: Dialect) -> PolicySpec:
             PolicyRule(
                 direction,
                 deny=False,
-                peers=_peers(entry.get(_SIDES[direction]), namespace, dialect),
+                peers=_peers(entry.get(_SIDES[direction]), namespace, semantics),
                 ports=tuple(map(_port, entry["ports"])) if entry.get("ports") else None,
                 icmp_types=None,
-                name=f"{name}/{direction.value}/{number}",
+                name=f"{name}/{direction.value}/{index}",
             )
             for direction in directions
-            for number, entry in enumerate(spec.get(direction.value) or ())
+            for index, entry in enumerate(spec.get(direction.value) or ())
         ]
     except (SelectorError, TypeError, AttributeError, KeyError, ValueError) as error:
-        raise PolicyError(f"{name} is not taken: {error}") from error
+        raise PolicyError(f"{name} is invalid: {error}") from error
     return PolicySpec(name, subject, tuple(rules), frozenset(directions))
 
 
-def _peers(rows: Any, namespace: str, dialect: Dialect) -> tuple[Peer, ...] | None:
-    """None, or an empty list, is anybody."""
-    return tuple(_peer(row, namespace, dialect) for row in rows) if rows else None
+def _peers(entries: Any, namespace: str, semantics: Dialect) -> tuple[Peer, ...] | None:
+    """Parse a peer list. A missing or empty list matches all peers, and yields None."""
+    return tuple(_peer(entry, namespace, semantics) for entry in entries) if entries else None
 
 
-def _peer(row: Mapping[str, Any], namespace: str, dialect: Dialect) -> Peer:
-    if block := row.get("ipBlock"):
+def _peer(entry: Mapping[str, Any], namespace: str, semantics: Dialect) -> Peer:
+    if block := entry.get("ipBlock"):
         return Networks(IPv4Network(block["cidr"]), tuple(map(IPv4Network, block.get("except") or ())))
-    if row.get("podSelector") is None and row.get("namespaceSelector") is None:
-        raise PolicyError(f"{row!r} names no peer")
-    pods = _pods(row.get("podSelector") or {})
-    if row.get("namespaceSelector") is None:
+    if entry.get("podSelector") is None and entry.get("namespaceSelector") is None:
+        raise PolicyError(f"peer {entry!r} has no ipBlock, podSelector or namespaceSelector")
+    pods = _pods(entry.get("podSelector") or {})
+    if entry.get("namespaceSelector") is None:
         pods = pods.also(has_value(NAMESPACE_KEY, namespace))
     else:
-        namespaces = read_selector(row["namespaceSelector"], lambda key: (K8S, NAMESPACE_LABELS + key))
+        namespaces = read_selector(entry["namespaceSelector"], lambda key: (K8S, NAMESPACE_LABELS + key))
         pods = pods.also(*(namespaces.requirements or (exists(NAMESPACE_KEY),)))
-    return in_cluster(pods, dialect)
+    return in_cluster(pods, semantics)
 
 
 def _pods(selector: Mapping[str, Any]) -> Selector:
     return read_selector(selector, lambda key: (K8S, key))
 
 
-def _port(row: Mapping[str, Any]) -> Port:
-    protocol, port = str(row.get("protocol") or "TCP").lower(), row.get("port")
+def _port(entry: Mapping[str, Any]) -> Port:
+    protocol, port = str(entry.get("protocol") or "TCP").lower(), entry.get("port")
     if port is None:
         return Port(protocol)
     if isinstance(port, str) and not port.isdigit():
         return Port(protocol, name=port)
-    return Port(protocol, int(port), int(row.get("endPort") or port))
+    return Port(protocol, int(port), int(entry.get("endPort") or port))

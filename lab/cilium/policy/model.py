@@ -1,4 +1,4 @@
-"""What all kinds of policies that an agent enforces come to, before anybody has an address."""
+"""Define the common form of Cilium and Kubernetes policies, before selectors are resolved to IP addresses."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from lab.cilium.policy.selectors import Selector
 
 
 class PolicyError(ValueError):
-    """The agent does not take the policy; the text says why."""
+    """The agent rejects a policy."""
 
 
 class Direction(str, Enum):
-    """As the policed pod sees it."""
+    """The direction of traffic, relative to the selected pod."""
 
     INGRESS = "ingress"
     EGRESS = "egress"
@@ -22,14 +22,14 @@ class Direction(str, Enum):
 
 @dataclass(frozen=True)
 class Entity:
-    """Peers by what they are to Cilium ("host", "world", "cluster")."""
+    """A Cilium entity, such as "host", "world" or "cluster"."""
 
     name: str
 
 
 @dataclass(frozen=True)
 class Networks:
-    """Peers by address. No pod is among them, whatever its address, for a pod is known by its identity."""
+    """A CIDR with exceptions. It never matches pods, which Cilium matches only by identity."""
 
     network: IPv4Network
     without: tuple[IPv4Network, ...] = ()
@@ -40,12 +40,12 @@ Peer = Selector | Entity | Networks
 
 @dataclass(frozen=True)
 class Port:
-    """Ports of a protocol.
+    """An inclusive port range or a named port.
 
     Attributes:
         protocol: "tcp", "udp" or "sctp".
-        first: 0 for all ports; `last` likewise.
-        name: of a container's port, "" where numbers are given.
+        first: 0 matches all ports.
+        name: the container port name, or "" for a numeric range.
     """
 
     protocol: str
@@ -56,13 +56,13 @@ class Port:
 
 @dataclass(frozen=True)
 class PolicyRule:
-    """One entry of a section of a policy.
+    """One entry of a policy's ingress, ingressDeny, egress or egressDeny list.
 
     Attributes:
-        peers: any of them; None for whoever it is.
-        ports: any of them; None for all protocols.
-        icmp_types: types of ICMP instead of ports; None where none are spoken of.
-        name: what it is called by: "ccnp/NAME/ingressDeny/0".
+        peers: None matches all peers.
+        ports: None matches all ports and protocols.
+        icmp_types: matched instead of `ports` unless None.
+        name: the rule's path, such as "ccnp/NAME/ingressDeny/0".
     """
 
     direction: Direction
@@ -75,13 +75,13 @@ class PolicyRule:
 
 @dataclass(frozen=True)
 class PolicySpec:
-    """A policy, or one of the rule sets of a policy that has several.
+    """A policy's `spec`, or one element of its `specs`.
 
     Attributes:
-        name: kind, namespace and name: "cnp/eastus/NAME".
-        subject: the endpoints of the own cluster that it is about.
-        isolates: directions in which these endpoints then have nothing that is not allowed.
-        notes: what it asks for and the lab's agents do not do, for their log.
+        name: kind, namespace and name, such as "cnp/eastus/NAME".
+        subject: selects the local endpoints that it applies to.
+        isolates: the directions in which it enables default deny.
+        notes: warnings about features that the lab does not enforce.
     """
 
     name: str
@@ -93,12 +93,12 @@ class PolicySpec:
 
 @dataclass(frozen=True)
 class Dialect:
-    """What policies mean to an agent of that version with those settings.
+    """The properties of an agent that change how it interprets policies.
 
     Attributes:
-        cluster: the agent's cluster.
-        version: of the agent: (1, 16).
-        local_cluster: peers that name no cluster are of the own one (`policy-default-local-cluster`).
+        cluster: the name of the agent's cluster.
+        version: the agent's (major, minor) version.
+        local_cluster: peer selectors default to the local cluster (`policy-default-local-cluster`).
     """
 
     cluster: str
@@ -107,6 +107,6 @@ class Dialect:
 
     @classmethod
     def of_settings(cls, cluster: str, version: tuple[int, int], settings: dict[str, str]) -> Dialect:
-        """The dialect of an agent with that cilium-config: the setting is there since 1.18, and off without a word."""
+        """Read cilium-config. `policy-default-local-cluster` exists since 1.18 and is off if absent."""
         local = version >= (1, 18) and settings.get("policy-default-local-cluster") == "true"
         return cls(cluster, version, local)

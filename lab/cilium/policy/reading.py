@@ -1,4 +1,4 @@
-"""Reads CiliumNetworkPolicy and CiliumClusterwideNetworkPolicy objects, by what Cilium's documentation says of them."""
+"""Parse CiliumNetworkPolicy and CiliumClusterwideNetworkPolicy objects, following Cilium's policy reference."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ ENTITIES = frozenset(
         "world-ipv6",
     }
 )
-"""All that the field takes."""
+"""The valid values of `fromEntities` and `toEntities`."""
 
 WITH_PORTS = ("tcp", "udp", "sctp")
 _MOST_PORTS = 40
@@ -75,11 +75,11 @@ _ICMP_TYPES = {"EchoReply": 0, "DestinationUnreachable": 3, "Redirect": 5, "Echo
 _END_PORT_SINCE = _DEFAULT_DENY_SINCE = (1, 16)
 
 
-def read_policy(obj: Mapping[str, Any], dialect: Dialect) -> tuple[PolicySpec, ...]:
-    """The rule sets of a policy object; one without a namespace is a CiliumClusterwideNetworkPolicy.
+def read_policy(obj: Mapping[str, Any], semantics: Dialect) -> tuple[PolicySpec, ...]:
+    """Parse the `spec` and `specs` of a policy, which is cluster-wide if it has no namespace.
 
     Raises:
-        PolicyError: the agent would not take it.
+        InvalidPolicyError: the agent would reject the policy.
     """
     meta = obj["metadata"]
     namespace = str(meta.get("namespace") or "")
@@ -88,32 +88,32 @@ def read_policy(obj: Mapping[str, Any], dialect: Dialect) -> tuple[PolicySpec, .
     if not specs:
         raise PolicyError(f"{name} has neither spec nor specs")
     try:
-        return tuple(_Reader(name, namespace, dialect).read(spec) for spec in specs)
+        return tuple(_Reader(name, namespace, semantics).read(spec) for spec in specs)
     except (SelectorError, TypeError, AttributeError, KeyError, ValueError) as error:
-        raise PolicyError(f"{name} is not taken: {error}") from error
+        raise PolicyError(f"{name} is invalid: {error}") from error
 
 
 class _Reader:
-    def __init__(self, name: str, namespace: str, dialect: Dialect) -> None:
+    def __init__(self, name: str, namespace: str, semantics: Dialect) -> None:
         self._name = name
         self._namespace = namespace
-        self._dialect = dialect
+        self._dialect = semantics
         self._notes: list[str] = []
 
     def read(self, spec: Mapping[str, Any]) -> PolicySpec:
         self._notes = []
         if "nodeSelector" in spec:
-            self._notes.append(f"{self._name}: nodeSelector, which is about nodes, is not enforced by the lab")
+            self._notes.append(f"{self._name}: host policies (nodeSelector) are not enforced by the lab")
         if "nodeSelector" not in spec and "endpointSelector" not in spec:
-            raise PolicyError("it has no endpointSelector")
+            raise PolicyError("endpointSelector is missing")
         rules, isolates = [], set()
-        wanted = spec.get("enableDefaultDeny") or {} if self._dialect.version >= _DEFAULT_DENY_SINCE else {}
+        default_deny = spec.get("enableDefaultDeny") or {} if self._dialect.version >= _DEFAULT_DENY_SINCE else {}
         for section, direction, deny in _SECTIONS:
             entries = spec.get(section) or ()
-            if entries and wanted.get(direction.value) is not False:
+            if entries and default_deny.get(direction.value) is not False:
                 isolates.add(direction)
-            for number, entry in enumerate(entries):
-                rule = self._rule(entry, direction, deny, f"{self._name}/{section}/{number}")
+            for index, entry in enumerate(entries):
+                rule = self._rule(entry, direction, deny, f"{self._name}/{section}/{index}")
                 rules += [rule] if rule is not None else []
         if "nodeSelector" in spec:
             rules, isolates = [], set()
@@ -121,14 +121,14 @@ class _Reader:
         return PolicySpec(self._name, subject, tuple(rules), frozenset(isolates), tuple(self._notes))
 
     def _subject(self, selector: Mapping[str, Any]) -> Selector:
-        """A policy of a namespace is about that namespace, whatever it says."""
-        found = read_selector(selector)
+        """Parse the endpointSelector. A namespaced policy always applies to its own namespace."""
+        parsed = read_selector(selector)
         return (
-            found.without(NAMESPACE_KEY).also(has_value(NAMESPACE_KEY, self._namespace)) if self._namespace else found
+            parsed.without(NAMESPACE_KEY).also(has_value(NAMESPACE_KEY, self._namespace)) if self._namespace else parsed
         )
 
     def _rule(self, entry: Mapping[str, Any], direction: Direction, deny: bool, name: str) -> PolicyRule | None:
-        """The rule; none for `{}`, which isolates and lets nobody in."""
+        """Parse a rule. Return None for `{}`, which enables default deny and allows nothing."""
         peers = self._peers(entry, direction, name)
         ports, icmp_types = self._ports(entry, name), self._icmp_types(entry)
         self._note_fields(name, entry, _UNSUPPORTED_BESIDE)
@@ -139,98 +139,100 @@ class _Reader:
         return PolicyRule(direction, deny, peers, ports, icmp_types, name)
 
     def _peers(self, entry: Mapping[str, Any], direction: Direction, name: str) -> tuple[Peer, ...] | None:
-        """Peers of the one kind that is there; a list without any is nobody, and no list at all is anybody."""
+        """Parse a rule's peers. An empty list matches no peer; an absent one matches all and yields None."""
         fields = [field for field in _PEER_FIELDS[direction] if entry.get(field) is not None]
         if sum(bool(entry[field]) for field in fields) > 1:
             raise PolicyError(f"{name} has peers of several kinds: {', '.join(fields)}")
         if not fields:
             return None
-        found: list[Peer] = []
+        peers: list[Peer] = []
         for field in fields:
             kind = field.removeprefix("from").removeprefix("to")
-            for each in entry[field]:
+            for peer in entry[field]:
                 if field in _UNSUPPORTED_PEERS:
-                    self._notes.append(f"{name}: {field} is not known to the lab's agents: nobody is let through by it")
+                    self._notes.append(f"{name}: {field} is not supported by the lab and matches no peer")
                 elif kind == "Endpoints":
-                    found.append(self._peer_selector(each))
+                    peers.append(self._peer_selector(peer))
                 elif kind == "Entities":
-                    found.append(_entity(each, name))
+                    peers.append(_entity(peer, name))
                 else:
-                    found += self._networks(each, name)
-        return tuple(found)
+                    peers += self._networks(peer, name)
+        return tuple(peers)
 
     def _peer_selector(self, selector: Mapping[str, Any]) -> Selector:
-        """With the namespace and the cluster that it does not name, and is understood to mean."""
-        found = read_selector(selector)
-        if found.is_reserved:
-            return found
-        of_namespace = found.names(NAMESPACE_KEY) or found.names_any(NAMESPACE_LABELS)
-        if not of_namespace:
-            found = found.also(has_value(NAMESPACE_KEY, self._namespace) if self._namespace else exists(NAMESPACE_KEY))
-        return in_cluster(found, self._dialect)
+        """Parse a peer selector and add the implicit namespace and cluster requirements."""
+        parsed = read_selector(selector)
+        if parsed.is_reserved:
+            return parsed
+        has_namespace = parsed.names(NAMESPACE_KEY) or parsed.names_any(NAMESPACE_LABELS)
+        if not has_namespace:
+            parsed = parsed.also(
+                has_value(NAMESPACE_KEY, self._namespace) if self._namespace else exists(NAMESPACE_KEY)
+            )
+        return in_cluster(parsed, self._dialect)
 
-    def _networks(self, each: Any, name: str) -> Iterator[Networks]:
-        if isinstance(each, str):
-            each = {"cidr": each if "/" in each else f"{each}/32"}
-        if "cidr" not in each:
-            self._notes.append(f"{name}: groups of networks are not known to the lab's agents: they hold nothing")
+    def _networks(self, peer: Any, name: str) -> Iterator[Networks]:
+        if isinstance(peer, str):
+            peer = {"cidr": peer if "/" in peer else f"{peer}/32"}
+        if "cidr" not in peer:
+            self._notes.append(f"{name}: CIDR groups are not supported by the lab and match no peer")
             return
-        if ":" in each["cidr"]:
+        if ":" in peer["cidr"]:
             return  # the lab has no IPv6
-        network = IPv4Network(each["cidr"], strict=False)
-        without = tuple(IPv4Network(part, strict=False) for part in each.get("except") or ())
-        if not all(part.subnet_of(network) for part in without):
-            raise PolicyError(f"{name} leaves out of {network} what is not in it")
-        yield Networks(network, without)
+        cidr = IPv4Network(peer["cidr"], strict=False)
+        excluded = tuple(IPv4Network(part, strict=False) for part in peer.get("except") or ())
+        if not all(part.subnet_of(cidr) for part in excluded):
+            raise PolicyError(f"{name} has an except CIDR outside {cidr}")
+        yield Networks(cidr, excluded)
 
     def _ports(self, entry: Mapping[str, Any], name: str) -> tuple[Port, ...] | None:
         if not entry.get("toPorts"):
             return None
-        found: list[Port] = []
+        ports: list[Port] = []
         for group in entry["toPorts"]:
             self._note_fields(name, group, _UNSUPPORTED_IN_PORTS)
             if len(group.get("ports") or ()) > _MOST_PORTS:
                 raise PolicyError(f"{name} has more than {_MOST_PORTS} ports")
-            for row in group.get("ports") or ():
-                found += _port(row, self._dialect, name)
-        return tuple(found)
+            for port in group.get("ports") or ():
+                ports += _port(port, self._dialect, name)
+        return tuple(ports)
 
     def _icmp_types(self, entry: Mapping[str, Any]) -> tuple[int, ...] | None:
         if not entry.get("icmps"):
             return None
         fields = [field for group in entry["icmps"] for field in group.get("fields") or ()]
         types = [field["type"] for field in fields if field.get("family", "IPv4") == "IPv4"]
-        return tuple(_ICMP_TYPES[each] if each in _ICMP_TYPES else int(each) for each in types)
+        return tuple(_ICMP_TYPES[icmp_type] if icmp_type in _ICMP_TYPES else int(icmp_type) for icmp_type in types)
 
     def _note_fields(self, name: str, entry: Mapping[str, Any], unsupported: frozenset[str]) -> None:
         for field in sorted(unsupported & {field for field, value in entry.items() if value}):
-            self._notes.append(f"{name}: {field} is not enforced by the lab's agents, the rest of the rule is")
+            self._notes.append(f"{name}: {field} is ignored by the lab; the rest of the rule is enforced")
 
 
-def in_cluster(selector: Selector, dialect: Dialect) -> Selector:
-    """A selector of peers with the own cluster, where that is meant by those that name none."""
-    if not dialect.local_cluster or selector.names(CLUSTER_KEY):
+def in_cluster(selector: Selector, semantics: Dialect) -> Selector:
+    """Restrict a peer selector that names no cluster to the local one, if that is the agent's default."""
+    if not semantics.local_cluster or selector.names(CLUSTER_KEY):
         return selector
-    return selector.also(has_value(CLUSTER_KEY, dialect.cluster))
+    return selector.also(has_value(CLUSTER_KEY, semantics.cluster))
 
 
 def _entity(name: Any, rule: str) -> Entity:
     if name not in ENTITIES:
-        raise PolicyError(f"{rule}: there is no entity {name!r}")
+        raise PolicyError(f"{rule}: unknown entity {name!r}")
     return Entity(name)
 
 
-def _port(row: Mapping[str, Any], dialect: Dialect, name: str) -> Iterator[Port]:
-    protocol = str(row.get("protocol") or "ANY").lower()
+def _port(port: Mapping[str, Any], semantics: Dialect, name: str) -> Iterator[Port]:
+    protocol = str(port.get("protocol") or "ANY").lower()
     if protocol not in (*WITH_PORTS, "any"):
-        raise PolicyError(f"{name}: there is no protocol {row['protocol']!r} with ports")
-    text = str(row.get("port", 0))
-    for each in WITH_PORTS if protocol == "any" else (protocol,):
+        raise PolicyError(f"{name}: invalid port protocol {port['protocol']!r}")
+    text = str(port.get("port", 0))
+    for proto in WITH_PORTS if protocol == "any" else (protocol,):
         if not text.isdigit():
-            yield Port(each, name=text)
+            yield Port(proto, name=text)
             continue
         first = int(text)
-        last = int(row.get("endPort") or 0) if dialect.version >= _END_PORT_SINCE else 0
+        last = int(port.get("endPort") or 0) if semantics.version >= _END_PORT_SINCE else 0
         if not 0 <= first <= 65535 or (last and not first <= last <= 65535):
-            raise PolicyError(f"{name}: there are no ports {first} to {last or first}")
-        yield Port(each, first, last or first)
+            raise PolicyError(f"{name}: invalid port range {first}-{last or first}")
+        yield Port(proto, first, last or first)

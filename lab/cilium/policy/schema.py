@@ -1,4 +1,4 @@
-"""The schema of Cilium's policies, as their CustomResourceDefinitions tell it to the API server (`cilium.io/v2`)."""
+"""Define the OpenAPI schemas of Cilium's network policy CRDs (`cilium.io/v2`)."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def _list(items: _Schema, **bounds: int) -> _Schema:
 
 
 def _anything() -> _Schema:
-    """Layer 7 and the like, which the lab does not look into."""
+    """Return an unvalidated object, for L7 rules and other fields that the lab ignores."""
     return {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
 
 
@@ -54,8 +54,8 @@ def _selector() -> _Schema:
 
 
 def _networks() -> _Schema:
-    network = {"type": "string", "pattern": _NETWORK}
-    return _object(cidr=network, cidrGroupRef=_TEXT, cidrGroupSelector=_selector(), **{"except": _list(network)})
+    cidr = {"type": "string", "pattern": _NETWORK}
+    return _object(cidr=cidr, cidrGroupRef=_TEXT, cidrGroupSelector=_selector(), **{"except": _list(cidr)})
 
 
 def _ports(*, deny: bool) -> _Schema:
@@ -85,7 +85,7 @@ def _icmps() -> _Schema:
     return _list(_object(fields=_list(field, maxItems=_MOST_ICMP_FIELDS)))
 
 
-def _rule(side: str, *, deny: bool) -> _Schema:
+def _rule(prefix: str, *, deny: bool) -> _Schema:
     peers: dict[str, _Schema] = {
         "Endpoints": _list(_selector()),
         "Requires": _list(_selector()),
@@ -95,21 +95,21 @@ def _rule(side: str, *, deny: bool) -> _Schema:
         "Nodes": _list(_selector()),
         "Groups": _list(_anything()),
     }
-    if side == "to":
+    if prefix == "to":
         peers["Services"] = _list(_anything())
         if not deny:
             peers["FQDNs"] = _list(_object(matchName=_TEXT, matchPattern=_TEXT))
-    beside = {} if deny else {"authentication": _requiring(_object(mode=_TEXT), "mode")}
-    named = {f"{side}{kind}": schema for kind, schema in peers.items()}
-    return _object(**named, toPorts=_ports(deny=deny), icmps=_icmps(), **beside)
+    authentication = {} if deny else {"authentication": _requiring(_object(mode=_TEXT), "mode")}
+    peer_fields = {f"{prefix}{kind}": schema for kind, schema in peers.items()}
+    return _object(**peer_fields, toPorts=_ports(deny=deny), icmps=_icmps(), **authentication)
 
 
 def _spec(*, clusterwide: bool) -> _Schema:
     label = _requiring(_object(key=_TEXT, source=_TEXT, value=_TEXT), "key")
-    on_nodes = {"nodeSelector": _selector()} if clusterwide else {}
-    found = _object(
+    node_selector = {"nodeSelector": _selector()} if clusterwide else {}
+    schema = _object(
         endpointSelector=_selector(),
-        **on_nodes,
+        **node_selector,
         ingress=_list(_rule("from", deny=False)),
         ingressDeny=_list(_rule("from", deny=True)),
         egress=_list(_rule("to", deny=False)),
@@ -120,10 +120,10 @@ def _spec(*, clusterwide: bool) -> _Schema:
         log=_object(value=_TEXT),
     )
     subjects = ("endpointSelector", "nodeSelector") if clusterwide else ("endpointSelector",)
-    return found | {"oneOf": [{"required": [subject]} for subject in subjects]}
+    return schema | {"oneOf": [{"required": [subject]} for subject in subjects]}
 
 
 def policy_schema(*, clusterwide: bool) -> _Schema:
-    """The schema of CiliumClusterwideNetworkPolicy, or of CiliumNetworkPolicy."""
+    """Return the schema of CiliumClusterwideNetworkPolicy or CiliumNetworkPolicy."""
     spec = _spec(clusterwide=clusterwide)
     return _object(spec=spec, specs=_list(spec), status=_anything())

@@ -1,7 +1,6 @@
-"""From policies, and what the agent knows of addresses, to rules for the pods of its node.
+"""Compile Cilium policies into per-pod rule chains, resolving selectors to IP addresses.
 
-Among the policies that are about a pod, a rule that denies beats every one that allows; apart from that, their order
-means nothing.
+Deny rules take precedence over allow rules. Policies are otherwise unordered.
 """
 
 from __future__ import annotations
@@ -21,13 +20,13 @@ _WORLD = frozenset({"world", "world-ipv4"})
 
 
 class Mode(str, Enum):
-    """The agent's `enable-policy`."""
+    """The agent's `enable-policy` setting."""
 
     DEFAULT = "default"
-    """A direction is closed once a policy speaks of it."""
+    """Default deny applies to a direction once a policy has rules for it."""
 
     ALWAYS = "always"
-    """Everything is closed that no policy opens."""
+    """Default deny applies to all endpoints."""
 
     NEVER = "never"
     """Policies are not enforced."""
@@ -35,11 +34,11 @@ class Mode(str, Enum):
 
 @dataclass(frozen=True)
 class Settings:
-    """What of cilium-config changes the meaning of policies.
+    """The cilium-config settings that affect enforcement.
 
     Attributes:
-        cluster: the own cluster's name.
-        nodes_by_address: rules that name networks mean nodes, too (`policy-cidr-match-mode: nodes`).
+        cluster: the name of the local cluster.
+        nodes_by_address: CIDR rules also match nodes (`policy-cidr-match-mode: nodes`).
     """
 
     cluster: str
@@ -48,25 +47,16 @@ class Settings:
 
     @classmethod
     def of(cls, cluster: str, settings: Mapping[str, str]) -> Settings:
-        """The settings of an agent; in audit mode it enforces nothing either.
-
-        Raises:
-            ValueError: the mode is none.
-        """
+        """Read cilium-config; audit mode disables enforcement. Raises ValueError for an invalid `enable-policy`."""
         mode = Mode(settings.get("enable-policy", "default"))
-        audits = settings.get("policy-audit-mode") == "true"
+        audit_mode = settings.get("policy-audit-mode") == "true"
         by_address = "nodes" in settings.get("policy-cidr-match-mode", "").split(",")
-        return cls(cluster, Mode.NEVER if audits else mode, by_address)
+        return cls(cluster, Mode.NEVER if audit_mode else mode, by_address)
 
 
 @dataclass(frozen=True)
 class LocalPod:
-    """A pod of the node.
-
-    Attributes:
-        labels: of its identity.
-        device: the node's end of its veth pair.
-    """
+    """A local pod with its identity labels and host-side veth (`device`)."""
 
     address: IPv4Address
     labels: Labels
@@ -76,7 +66,7 @@ class LocalPod:
 
 @dataclass(frozen=True)
 class _Addresses:
-    """Peers of a rule as addresses: any when `within` is None, save `without`."""
+    """The resolved peers of a rule: `included` (None for all addresses) minus `excluded`."""
 
     within: frozenset[IPv4Network] | None
     without: frozenset[IPv4Network] = frozenset()
@@ -85,21 +75,21 @@ class _Addresses:
 def translate(
     pods: Iterable[LocalPod], policies: Sequence[PolicySpec], known: Known, settings: Settings
 ) -> tuple[PolicedPod, ...]:
-    """The rules of those pods that policy has something to say about."""
+    """Return the rule chains of the pods on which policy is enforced."""
     if settings.mode is Mode.NEVER:
         return ()
-    writer = _Writer(known, settings)
-    found = []
+    builder = _Writer(known, settings)
+    compiled = []
     for pod in pods:
-        about = [policy for policy in policies if policy.subject.matches(pod.labels)]
-        ingress, egress = (writer.chain(pod, about, direction) for direction in Direction)
+        selecting = [policy for policy in policies if policy.subject.matches(pod.labels)]
+        ingress, egress = (builder.chain(pod, selecting, direction) for direction in Direction)
         if ingress is not None or egress is not None:
-            found.append(PolicedPod(pod.device, pod.address, ingress, egress))
-    return tuple(found)
+            compiled.append(PolicedPod(pod.device, pod.address, ingress, egress))
+    return tuple(compiled)
 
 
 class _Writer:
-    """Remembers whom a rule's peers come to: pods of one identity share their policies."""
+    """Builds rule chains, and caches resolved peers because pods with the same identity share rules."""
 
     def __init__(self, known: Known, settings: Settings) -> None:
         self._known = known
@@ -108,11 +98,11 @@ class _Writer:
 
     def chain(self, pod: LocalPod, policies: Sequence[PolicySpec], direction: Direction) -> Chain | None:
         rules = [rule for policy in policies for rule in policy.rules if rule.direction is direction]
-        closed = self._settings.mode is Mode.ALWAYS or any(direction in policy.isolates for policy in policies)
-        if not closed and not rules:
+        default_deny = self._settings.mode is Mode.ALWAYS or any(direction in policy.isolates for policy in policies)
+        if not default_deny and not rules:
             return None
-        written = [self._written(rule, pod) for rule in sorted(rules, key=lambda rule: not rule.deny)]
-        return Chain(tuple(each for group in written for each in group), Action.DROP if closed else Action.ACCEPT)
+        groups = [self._written(rule, pod) for rule in sorted(rules, key=lambda rule: not rule.deny)]
+        return Chain(tuple(item for group in groups for item in group), Action.DROP if default_deny else Action.ACCEPT)
 
     def _written(self, rule: PolicyRule, pod: LocalPod) -> Iterator[Rule]:
         action = Action.DROP if rule.deny else Action.ACCEPT
@@ -133,7 +123,7 @@ class _Writer:
                 yield Match(peers.within, peers.without, protocol=protocol, ports=ranges)
 
     def _by_name(self, port: Port, rule: PolicyRule, pod: LocalPod, peers: _Addresses) -> Iterator[Match]:
-        """A port's name stands for a number at the pod that is called: one without such a port is not meant."""
+        """Resolve a named port at the destination pod. Pods without that port do not match."""
         key = (port.name, port.protocol)
         if rule.direction is Direction.INGRESS:
             if (number := pod.ports.get(key)) is not None:
@@ -167,18 +157,18 @@ class _Writer:
                     yield _Addresses(None, self._known.addresses)
                 case Entity(name):
                     identified |= self._known.entity(name, self._settings.cluster)
-                case Networks(network, without):
+                case Networks(network, excluded):
                     nodes = self._known.nodes if self._settings.nodes_by_address else frozenset()
-                    identities = {each for each in self._known.addresses - nodes if each.subnet_of(network)}
-                    yield _Addresses(frozenset({network}), frozenset({*without, *identities}))
+                    identities = {address for address in self._known.addresses - nodes if address.subnet_of(network)}
+                    yield _Addresses(frozenset({network}), frozenset({*excluded, *identities}))
         if identified:
             yield _Addresses(frozenset(identified))
 
 
 def _by_protocol(ports: Iterable[Port]) -> dict[str, tuple[tuple[int, int], ...] | None]:
-    """Ranges of ports for each protocol, None for all of them."""
-    found: dict[str, tuple[tuple[int, int], ...] | None] = {}
+    """Group port ranges by protocol. None means all ports."""
+    grouped: dict[str, tuple[tuple[int, int], ...] | None] = {}
     for port in ports:
-        ranges = found.get(port.protocol, ())
-        found[port.protocol] = None if ranges is None or port.first == 0 else (*ranges, (port.first, port.last))
-    return found
+        ranges = grouped.get(port.protocol, ())
+        grouped[port.protocol] = None if ranges is None or port.first == 0 else (*ranges, (port.first, port.last))
+    return grouped

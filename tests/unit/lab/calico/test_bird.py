@@ -1,4 +1,4 @@
-"""The talk over BIRD's control socket."""
+"""Test the client for BIRD's control socket."""
 
 import asyncio
 
@@ -10,9 +10,9 @@ GREETING = b"0001 BIRD 2.0.12 ready.\n"
 
 
 def ask(folder, answer, command="show protocols"):
-    """Put the command to a server that greets, reads a line and answers; the path is the socket's."""
+    """Send a command to a fake BIRD that returns `response`."""
 
-    async def talk():
+    async def exchange():
         async def serve(reader, writer):
             writer.write(GREETING)
             await reader.readline()
@@ -25,29 +25,29 @@ def ask(folder, answer, command="show protocols"):
                 return await bird.reconfigure(socket)
             return await asyncio.to_thread(bird.query, socket, command)
 
-    return asyncio.run(talk())
+    return asyncio.run(exchange())
 
 
-def test_an_answer_is_all_its_lines(tmp_path):
-    answer = b"2002-Name Proto\n1002-static1 Static\n kernel1 Kernel\n0000 \n"
-    reply = ask(tmp_path, answer)
+def test_parses_multiline_reply(tmp_path):
+    response = b"2002-Name Proto\n1002-static1 Static\n kernel1 Kernel\n0000 \n"
+    reply = ask(tmp_path, response)
     assert reply == bird.Reply(0, ("Name Proto", "static1 Static", "kernel1 Kernel"))
 
 
-def test_a_refused_configuration_is_told_in_birds_words(tmp_path):
+def test_reports_configuration_error(tmp_path):
     with pytest.raises(bird.BirdRefusedError, match=r"bird\.cfg:3 syntax error"):
         ask(tmp_path, b"0002-Reading configuration\n8002 bird.cfg:3 syntax error\n", "configure")
 
 
-def test_an_accepted_configuration_is_silent(tmp_path):
+def test_accepts_valid_configuration(tmp_path):
     ask(tmp_path, b"0002-Reading configuration\n0003 Reconfigured\n", "configure")
 
 
-def test_half_an_answer_is_none(tmp_path):
+def test_rejects_truncated_reply(tmp_path):
     with pytest.raises(bird.BirdError, match=r"bird\.ctl"):
         ask(tmp_path, b"2002-Name Proto\n")
 
 
-def test_a_daemon_that_is_not_there_is_named_by_its_socket(tmp_path):
+def test_connection_error_names_socket(tmp_path):
     with pytest.raises(bird.BirdError, match=r"nowhere\.ctl"):
         bird.query(tmp_path / "nowhere.ctl", "show status")

@@ -1,4 +1,4 @@
-"""Calico's control plane in the lab: what its parts say of themselves, and how clusters come to follow each other."""
+"""Test the lab's Calico federation credentials, TigeraStatus and BGP passwords."""
 
 import json
 from base64 import b64decode, b64encode
@@ -15,15 +15,15 @@ from lab.kube.pki import create_cluster_pki
 
 
 @pytest.fixture(scope="module")
-def held(lab, tmp_path_factory):
-    """What the clusters of the lab are given, by region."""
+def issued(lab, tmp_path_factory):
+    """The credential objects of each cluster, by region."""
     folder = tmp_path_factory.mktemp("pki")
     pki = {region.name: create_cluster_pki(folder, region.name, {}) for region in lab.regions}
     return credentials.create(folder, lab, pki)
 
 
 class Listed:
-    """A reflector's copy of a list."""
+    """A reflector with fixed contents."""
 
     def __init__(self, objects):
         self._objects = {(obj["metadata"].get("namespace"), obj["metadata"]["name"]): obj for obj in objects}
@@ -36,25 +36,27 @@ def of_kind(objects, kind):
     return [obj for obj in objects if obj["kind"] == kind]
 
 
-def test_every_cluster_is_told_of_each_other_one(lab, held):
+def test_each_cluster_references_all_remotes(lab, issued):
     for region in lab.regions:
-        remotes = of_kind(held[region.name], "RemoteClusterConfiguration")
-        secrets = Listed(of_kind(held[region.name], "Secret"))
+        remotes = of_kind(issued[region.name], "RemoteClusterConfiguration")
+        secrets = Listed(of_kind(issued[region.name], "Secret"))
         servers = {read_access(remote, secrets).server for remote in remotes}
         assert servers == {f"https://{other.nodes[0].address}:6443" for other in lab.regions if other is not region}
 
 
-def test_a_kubeconfig_holds_the_token_that_the_other_cluster_gave_out(lab, held):
+def test_kubeconfig_has_remote_service_account_token(lab, issued):
     first, second = (region.name for region in lab.regions[:2])
-    (own,) = (obj for obj in of_kind(held[second], "Secret") if obj["type"] == "kubernetes.io/service-account-token")
-    (remote,) = (r for r in of_kind(held[first], "RemoteClusterConfiguration") if second in r["metadata"]["name"])
-    access = read_access(remote, Listed(of_kind(held[first], "Secret")))
-    assert access.token == b64decode(own["data"]["token"]).decode()
+    (secret,) = (
+        obj for obj in of_kind(issued[second], "Secret") if obj["type"] == "kubernetes.io/service-account-token"
+    )
+    (remote,) = (r for r in of_kind(issued[first], "RemoteClusterConfiguration") if second in r["metadata"]["name"])
+    access = read_access(remote, Listed(of_kind(issued[first], "Secret")))
+    assert access.token == b64decode(secret["data"]["token"]).decode()
     assert access.token not in repr(access)
 
 
 @pytest.mark.parametrize(
-    ("data", "complaint"),
+    ("data", "message"),
     [
         (None, "access secret was not found"),
         ({"kubeconfig": "{}"}, "datastoreType"),
@@ -79,11 +81,11 @@ def test_a_kubeconfig_holds_the_token_that_the_other_cluster_gave_out(lab, held)
         ),
     ],
 )
-def test_a_useless_secret_is_told(data, complaint):
+def test_rejects_invalid_access_secret(data, message):
     remote = {"metadata": {"name": "r"}, "spec": {"clusterAccessSecret": {"name": "s", "namespace": "calico-system"}}}
     encoded = {key: b64encode(value.encode()).decode() for key, value in (data or {}).items()}
     secret = {"metadata": {"name": "s", "namespace": "calico-system"}, "data": encoded}
-    with pytest.raises(UnusableError, match=complaint):
+    with pytest.raises(UnusableError, match=message):
         read_access(remote, Listed([] if data is None else [secret]))
 
 
@@ -112,13 +114,13 @@ WELL = (
         (WELL[1:], "False", "False", "True"),
     ],
 )
-def test_the_operator_tells_what_really_runs(workloads, available, progressing, degraded):
-    told = {condition["type"]: condition["status"] for condition in health(workloads).conditions}
-    assert told == {"Available": available, "Progressing": progressing, "Degraded": degraded}
+def test_tigera_status_reflects_workloads(workloads, available, progressing, degraded):
+    statuses = {condition["type"]: condition["status"] for condition in health(workloads).conditions}
+    assert statuses == {"Available": available, "Progressing": progressing, "Degraded": degraded}
 
 
-def test_all_sessions_are_signed_with_the_password_of_the_secret(clusters, held):
-    (secret,) = (obj for obj in of_kind(held["us-east-1"], "Secret") if obj["metadata"]["name"] == "bgp-secrets")
+def test_all_sessions_use_secret_password(clusters, issued):
+    (secret,) = (obj for obj in of_kind(issued["us-east-1"], "Secret") if obj["metadata"]["name"] == "bgp-secrets")
     passwords = read_passwords(secret)
     cluster = replace(clusters["us-east-1"], passwords=passwords)
     for node in cluster.nodes:
@@ -128,14 +130,14 @@ def test_all_sessions_are_signed_with_the_password_of_the_secret(clusters, held)
         assert passwords[0][1] not in repr(sessions(cluster, node)) + repr(cluster)
 
 
-def test_a_peering_without_its_secret_is_not_signed(clusters):
+def test_sessions_have_no_password_without_secret(clusters):
     cluster = clusters["us-east-1"]
     assert {session.password for session in sessions(cluster, cluster.nodes[0])} == {None}
 
 
-def test_a_password_that_birds_grammar_cannot_hold_is_refused():
+def test_rejects_password_with_quotation_mark():
     secret = {"kind": "Secret", "metadata": {"name": "s"}, "data": {"k": b64encode(b'a"; protocol').decode()}}
     with pytest.raises(BadObjectError, match="quotation mark"):
         read_passwords(secret)
-    fine = {"kind": "Secret", "metadata": {"name": "s"}, "data": {"k": b64encode(b"good\n").decode()}}
-    assert read_passwords(fine) == ((SecretKey("s", "k"), "good"),)
+    valid = {"kind": "Secret", "metadata": {"name": "s"}, "data": {"k": b64encode(b"good\n").decode()}}
+    assert read_passwords(valid) == ((SecretKey("s", "k"), "good"),)

@@ -1,4 +1,4 @@
-"""What is behind a federated service: the endpoints of the services that its annotation chooses, port by port."""
+"""Test the selection of backing endpoints for federated services."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ TCP = {"name": "tcp", "port": 20257, "protocol": "TCP"}
 
 
 def service(name, namespace="app", *, selector=None, **labels):
-    """An ordinary service, or one that is federated by that selector."""
+    """Build a Service, which is federated if `selector` is given."""
     metadata = {"name": name, "namespace": namespace, "uid": name, "labels": labels}
     if selector is None:
         return {"metadata": metadata, "spec": {"selector": {"app": name}, "ports": [TCP]}}
@@ -18,12 +18,12 @@ def service(name, namespace="app", *, selector=None, **labels):
 
 
 def endpoint_slice(name, *addresses, namespace="app", ports=(TCP,)):
-    """That of a service, with a pod for each address."""
+    """Build a Service's EndpointSlice with one ready endpoint per address."""
     ready = {"ready": True}
     return {
         "metadata": {"name": f"{name}-1", "namespace": namespace, "labels": {"kubernetes.io/service-name": name}},
         "addressType": "IPv4",
-        "endpoints": [{"addresses": [each], "conditions": ready, "nodeName": "node1"} for each in addresses],
+        "endpoints": [{"addresses": [address], "conditions": ready, "nodeName": "node1"} for address in addresses],
         "ports": list(ports),
     }
 
@@ -31,13 +31,13 @@ def endpoint_slice(name, *addresses, namespace="app", ports=(TCP,)):
 FRONT = service("front", run="front")
 
 
-def test_endpoints_are_taken_over_without_what_only_their_cluster_knows():
+def test_copies_endpoints_without_node_references():
     federated = service("everywhere", selector="run == 'front'")
-    (found,) = federated_slices(federated, "west", [FRONT], [endpoint_slice("front", "10.1.0.5", "10.1.0.6")])
-    assert found["metadata"]["labels"]["kubernetes.io/service-name"] == "everywhere"
-    assert found["metadata"]["ownerReferences"][0]["name"] == "everywhere"
-    assert found["ports"] == [TCP]
-    assert found["endpoints"] == [
+    (copied,) = federated_slices(federated, "west", [FRONT], [endpoint_slice("front", "10.1.0.5", "10.1.0.6")])
+    assert copied["metadata"]["labels"]["kubernetes.io/service-name"] == "everywhere"
+    assert copied["metadata"]["ownerReferences"][0]["name"] == "everywhere"
+    assert copied["ports"] == [TCP]
+    assert copied["endpoints"] == [
         {"addresses": [address], "conditions": {"ready": True}} for address in ("10.1.0.5", "10.1.0.6")
     ]
 
@@ -52,17 +52,17 @@ def test_endpoints_are_taken_over_without_what_only_their_cluster_knows():
         ("all()", [FRONT], [endpoint_slice("front", "10.1.0.5", ports=[{**TCP, "name": "http"}])]),
         ("all()", [FRONT], [endpoint_slice("front")]),
     ],
-    ids=["not chosen", "no selector", "another namespace", "federated itself", "another port", "no pods"],
+    ids=["not selected", "invalid selector", "another namespace", "federated itself", "another port", "no pods"],
 )
-def test_what_it_does_not_choose_is_not_behind_it(selector, services, slices):
+def test_skips_unmatched_endpoints(selector, services, slices):
     assert not list(federated_slices(service("everywhere", selector=selector), "west", services, slices))
 
 
-def test_each_cluster_has_slices_of_its_own():
+def test_slice_names_are_unique_per_cluster():
     federated, slices = service("everywhere", selector="all()"), [endpoint_slice("front", "10.1.0.5")]
     names = {
-        found["metadata"]["name"]
+        copied["metadata"]["name"]
         for cluster in ("east", "west")
-        for found in federated_slices(federated, cluster, [FRONT], slices)
+        for copied in federated_slices(federated, cluster, [FRONT], slices)
     }
     assert len(names) == 2

@@ -1,4 +1,4 @@
-"""Addresses are given once, and given back."""
+"""Test IP allocation and release in the simulated Calico IPAM."""
 
 import asyncio
 from copy import deepcopy
@@ -20,7 +20,7 @@ def spec():
     return empty_block("node-1", IPv4Network("192.168.0.0/29"))["spec"]
 
 
-def test_a_block_knows_whom_its_addresses_belong_to(spec):
+def test_block_records_allocation_owner(spec):
     allocate(spec, 3, A)
     allocate(spec, 5, B)
     assert list(ordinals(spec, "handle-a")) == [3]
@@ -32,14 +32,14 @@ def test_a_block_knows_whom_its_addresses_belong_to(spec):
     }
 
 
-def test_a_released_address_is_used_again_last(spec):
+def test_released_ip_is_reused_last(spec):
     allocate(spec, 0, A)
     release(spec, "handle-a")
     assert spec["unallocated"] == [1, 2, 3, 4, 5, 6, 7, 0]
     assert spec["attributes"] == []
 
 
-def test_a_release_leaves_the_others_their_attributes(spec):
+def test_release_keeps_other_attributes(spec):
     allocate(spec, 0, A)
     allocate(spec, 1, B)
     release(spec, "handle-a")
@@ -47,8 +47,8 @@ def test_a_release_leaves_the_others_their_attributes(spec):
     assert [entry["handle_id"] for entry in spec["attributes"]] == ["handle-b"]
 
 
-def test_edits_may_be_applied_twice(spec):
-    """After a conflict the edits are put on top of what the server has, which may include them."""
+def test_edits_are_idempotent(spec):
+    """After a conflict, edits are reapplied to a stored block that may already include them."""
     for _ in range(2):
         allocate(spec, 0, A)
     assert spec["allocations"].count(0) == 1
@@ -58,7 +58,7 @@ def test_edits_may_be_applied_twice(spec):
 
 
 class Api:
-    """An API server's part in this: it keeps blocks and claims, and can be made to refuse a write."""
+    """An in-memory API client whose next `conflicts` updates fail with 409."""
 
     def __init__(self):
         self.objects = {}
@@ -86,11 +86,11 @@ class Api:
 
     async def delete(self, resource, name):
         self._version += 1
-        gone = self.objects.pop((resource.kind, name))
-        gone = gone | {"metadata": gone["metadata"] | {"resourceVersion": str(self._version)}}
+        deleted = self.objects.pop((resource.kind, name))
+        deleted = deleted | {"metadata": deleted["metadata"] | {"resourceVersion": str(self._version)}}
         for kind, handler in self.handlers:
             if kind == resource.kind:
-                handler(Change(ChangeKind.DELETED, gone))
+                handler(Change(ChangeKind.DELETED, deleted))
 
     async def get(self, resource, name):
         return deepcopy(self.objects[resource.kind, name])
@@ -130,19 +130,19 @@ def api():
     return api
 
 
-def with_ipam(api, use):
+def with_ipam(api, scenario):
     async def run():
-        mirrors = {
+        reflectors = {
             "nodes": api.reflector("Node"),
             "pools": api.reflector("IPPool"),
             "affinities": api.reflector("BlockAffinity"),
             "blocks": api.reflector("IPAMBlock"),
         }
-        ipam = Ipam(api, **mirrors)
-        writer, user = asyncio.create_task(ipam.run()), asyncio.create_task(use(ipam))
-        await asyncio.wait({writer, user}, return_when=asyncio.FIRST_COMPLETED)
+        ipam = Ipam(api, **reflectors)
+        writer, task = asyncio.create_task(ipam.run()), asyncio.create_task(scenario(ipam))
+        await asyncio.wait({writer, task}, return_when=asyncio.FIRST_COMPLETED)
         writer.cancel()
-        return await (user if user.done() else writer)
+        return await (task if task.done() else writer)
 
     return asyncio.run(run())
 
@@ -157,30 +157,30 @@ async def written(api, handle):
             await asyncio.sleep(0.01)
 
 
-def test_a_pod_that_asks_again_keeps_its_address(api):
-    async def use(ipam):
+def test_assign_is_idempotent(api):
+    async def scenario(ipam):
         return [await ipam.assign(owner("a")), await ipam.assign(owner("b")), await ipam.assign(owner("a"))]
 
-    first, second, again = with_ipam(api, use)
+    first, second, again = with_ipam(api, scenario)
     assert first == again == FIRST[0]
     assert second == FIRST[1]
 
 
-def test_addresses_reach_the_api_even_after_a_conflict(api):
+def test_retries_write_after_conflict(api):
     api.conflicts = 1
 
-    async def use(ipam):
+    async def scenario(ipam):
         await ipam.assign(owner("a"))
         await written(api, "handle-a")
 
-    with_ipam(api, use)
+    with_ipam(api, scenario)
 
 
-def test_a_full_block_is_followed_by_the_pools_next_free_one(api):
-    async def use(ipam):
+def test_claims_next_block_when_full(api):
+    async def scenario(ipam):
         return await asyncio.gather(*(ipam.assign(owner(str(n))) for n in range(6)))
 
-    addresses = with_ipam(api, use)
+    addresses = with_ipam(api, scenario)
     assert len(set(addresses)) == 6
     assert [address for address in addresses if address not in FIRST] == [
         IPv4Address("192.168.0.0"),
@@ -190,30 +190,30 @@ def test_a_full_block_is_followed_by_the_pools_next_free_one(api):
 
 
 @pytest.mark.parametrize("change", [{"disabled": True}, {"nodeSelector": "zone == 'b'"}])
-def test_a_pool_that_is_not_for_the_node_gives_nothing(api, change):
+def test_skips_disabled_or_unselected_pool(api, change):
     pool = api.objects["IPPool", "own"]
     api.put(pool | {"spec": pool["spec"] | change})
     with pytest.raises(NoAddressError, match=r"node-1: .* default/a"):
         with_ipam(api, lambda ipam: ipam.assign(owner("a")))
 
 
-def test_a_used_up_pool_gives_nothing(api):
-    async def use(ipam):
+def test_fails_when_pool_is_exhausted(api):
+    async def scenario(ipam):
         return await asyncio.gather(*(ipam.assign(owner(str(n))) for n in range(17)), return_exceptions=True)
 
-    results = with_ipam(api, use)
+    results = with_ipam(api, scenario)
     assert sum(isinstance(result, NoAddressError) for result in results) == 1
 
 
-def test_a_given_address_of_the_pool_makes_the_node_claim_its_block(api):
-    async def use(ipam):
+def test_requested_ip_claims_its_block(api):
+    async def scenario(ipam):
         await ipam.assign_given(owner("a"), IPv4Address("192.168.0.13"))
 
-    with_ipam(api, use)
+    with_ipam(api, scenario)
     assert api.objects["BlockAffinity", "node-1-192-168-0-12-30"]["spec"]["node"] == "node-1"
 
 
-def test_a_given_address_of_no_pool_is_nobodys_business(api):
+def test_ignores_requested_ip_outside_pools(api):
     before = dict(api.objects)
     with_ipam(api, lambda ipam: ipam.assign_given(owner("a"), IPv4Address("10.9.9.9")))
     assert api.objects == before
@@ -223,8 +223,8 @@ def claims(api):
     return [name for kind, name in api.objects if kind == "BlockAffinity"]
 
 
-def test_a_block_that_is_empty_again_is_given_up_but_never_the_last_one(api):
-    async def use(ipam):
+def test_releases_empty_blocks_except_last(api):
+    async def scenario(ipam):
         await ipam.assign(owner("a"))
         await ipam.assign_given(owner("b"), IPv4Address("192.168.0.13"))
         assert len(claims(api)) == 2
@@ -235,6 +235,6 @@ def test_a_block_that_is_empty_again_is_given_up_but_never_the_last_one(api):
                 await asyncio.sleep(0.01)
         return await ipam.assign(owner("c"))
 
-    address = with_ipam(api, use)
+    address = with_ipam(api, scenario)
     (name,) = claims(api)
     assert address in IPv4Network(api.objects["BlockAffinity", name]["spec"]["cidr"])

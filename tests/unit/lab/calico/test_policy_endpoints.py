@@ -1,4 +1,4 @@
-"""What Calico's policy knows of pods, and for how long it knows those of other clusters."""
+"""Test the conversion of pods to Calico endpoints, and the cache of remote endpoints."""
 
 from ipaddress import IPv4Network
 
@@ -21,13 +21,13 @@ def pod(address="10.0.0.1", *, name="a", labels=None, phase="Running", **spec):
 
 
 def known(*pods):
-    return [each for _, each in endpoints(pods, [NAMESPACE], [ACCOUNT])]
+    return [endpoint for _, endpoint in endpoints(pods, [NAMESPACE], [ACCOUNT])]
 
 
-def test_a_pod_has_its_own_labels_and_those_of_its_namespace_and_its_account():
-    (found,) = known(pod())
-    assert found.nets == (IPv4Network("10.0.0.1"),)
-    assert found.labels == {
+def test_pod_inherits_namespace_and_account_labels():
+    (endpoint,) = known(pod())
+    assert endpoint.nets == (IPv4Network("10.0.0.1"),)
+    assert endpoint.labels == {
         "app": "a",
         "projectcalico.org/namespace": "web",
         "projectcalico.org/orchestrator": "k8s",
@@ -39,20 +39,20 @@ def test_a_pod_has_its_own_labels_and_those_of_its_namespace_and_its_account():
     }
 
 
-def test_a_pod_cannot_claim_what_only_its_namespace_gives():
-    (found,) = known(pod(labels={"pcns.team": "root", "projectcalico.org/namespace": "kube-system"}))
-    assert (found.labels["pcns.team"], found.labels["projectcalico.org/namespace"]) == ("front", "web")
+def test_pod_cannot_forge_inherited_labels():
+    (endpoint,) = known(pod(labels={"pcns.team": "root", "projectcalico.org/namespace": "kube-system"}))
+    assert (endpoint.labels["pcns.team"], endpoint.labels["projectcalico.org/namespace"]) == ("front", "web")
 
 
-@pytest.mark.parametrize("gone", [pod(hostNetwork=True), pod(address=""), pod(phase="Succeeded"), pod(nodeName="")])
-def test_what_is_no_endpoint_is_not_known(gone):
-    assert known(gone) == []
+@pytest.mark.parametrize("ignored", [pod(hostNetwork=True), pod(address=""), pod(phase="Succeeded"), pod(nodeName="")])
+def test_skips_pods_that_are_not_endpoints(ignored):
+    assert known(ignored) == []
 
 
-def test_ports_have_names_and_protocols():
+def test_collects_named_ports():
     ports = [{"name": "dns", "protocol": "UDP", "containerPort": 53}, {"containerPort": 80}]
-    (found,) = known(pod(containers=[{"ports": ports}]))
-    assert found.ports == (("dns", "udp", 53),)
+    (endpoint,) = known(pod(containers=[{"ports": ports}]))
+    assert endpoint.ports == (("dns", "udp", 53),)
 
 
 @pytest.fixture
@@ -63,27 +63,27 @@ def remote():
 
 
 def addresses(remote):
-    return {str(net.network_address) for each in remote for net in each.nets}
+    return {str(net.network_address) for endpoint in remote for net in endpoint.nets}
 
 
-def test_pods_of_another_cluster_come_and_go_as_its_watch_tells(remote):
+def test_remote_cache_applies_watch_events(remote):
     remote.take("ohio", PODS, ChangeKind.ADDED, pod("10.0.0.2", name="b"))
     assert addresses(remote) == {"10.0.0.1", "10.0.0.2"}
     remote.take("ohio", PODS, ChangeKind.DELETED, pod())
     assert addresses(remote) == {"10.0.0.2"}
 
 
-def test_only_what_policy_depends_on_is_told(remote):
-    told = []
-    remote.on_change(lambda: told.append(1))
-    remote.take("ohio", PODS, ChangeKind.MODIFIED, pod() | {"other": "news"})
-    assert told == []
+def test_notifies_only_of_policy_relevant_changes(remote):
+    notifications = []
+    remote.on_change(lambda: notifications.append(1))
+    remote.take("ohio", PODS, ChangeKind.MODIFIED, pod() | {"other": "value"})
+    assert notifications == []
     remote.take("ohio", PODS, ChangeKind.MODIFIED, pod("10.0.0.9"))
-    assert told == [1]
+    assert notifications == [1]
 
 
-def test_a_cluster_that_is_forgotten_has_no_pods(remote):
+def test_removed_cluster_has_no_endpoints(remote):
     remote.forget("ohio")
     assert list(remote) == []
     remote.take("ohio", PODS, ChangeKind.ADDED, pod())
-    assert list(remote) == [], "its watch had one more to tell"
+    assert list(remote) == [], "a late watch event must be ignored"

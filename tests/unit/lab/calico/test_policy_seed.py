@@ -1,4 +1,4 @@
-"""The policy that a Calico lab starts with, and what its API takes."""
+"""Test the initial policy of a Calico lab and the policy CRD schemas."""
 
 from copy import deepcopy
 
@@ -16,43 +16,43 @@ EAST, OHIO, _ = LAB.regions
 
 
 @pytest.mark.parametrize("region", LAB.regions, ids=lambda region: region.name)
-def test_the_api_takes_the_seeded_objects_whole(region):
+def test_seeded_objects_match_schema(region):
     for obj in objects(LAB, region):
         schema = schema_of(obj["kind"])
         assert prune(schema, deepcopy(obj)) == []
         assert check(schema, obj) == []
 
 
-def test_a_policy_is_about_the_database_pods_of_its_own_region():
+def test_policy_selects_database_pods_of_its_region():
     policy = read_policy(isolation(LAB, EAST))
     assert policy.selects({"app": "cockroachdb", "geography": EAST.name})
     assert not policy.selects({"app": "cockroachdb", "geography": OHIO.name})
     assert not policy.selects({"app": "cockroachdb"})
 
 
-def test_a_misspelt_field_is_one_that_the_api_does_not_know():
+def test_schema_prunes_misspelled_field():
     policy = isolation(LAB, EAST)
     rule = policy["spec"]["ingress"][0]
     rule["sources"] = rule.pop("source")
     assert prune(schema_of(policy["kind"]), policy) == ["spec.ingress[0].sources"]
 
 
-def test_an_action_is_one_of_four():
+def test_schema_rejects_invalid_action():
     policy = isolation(LAB, EAST)
     policy["spec"]["ingress"][0]["action"] = "allow"
     (path, _), *more = check(schema_of(policy["kind"]), policy)
     assert (path, more) == ("spec.ingress[0].action", [])
 
 
-def test_without_federation_each_other_cluster_is_a_set_of_all_its_pods():
+def test_network_sets_cover_remote_pod_cidrs():
     lab = aws_calico("lab", policy_peers=PolicyPeers.NETWORK_SETS)
     sets = [read_network_set(obj) for obj in objects(lab, lab.regions[0]) if obj["kind"] == "GlobalNetworkSet"]
-    assert [(each.labels["geography"], each.nets) for each in sets] == [
+    assert [(network_set.labels["geography"], network_set.nets) for network_set in sets] == [
         (region.name, (region.plan.pod_cidr,)) for region in lab.regions[1:]
     ]
-    assert all(each.labels["app"] == "cockroachdb" for each in sets)
+    assert all(network_set.labels["app"] == "cockroachdb" for network_set in sets)
 
 
-def test_network_sets_are_calicos():
+def test_network_sets_require_calico():
     with pytest.raises(ValueError, match="network sets"):
         azure_cilium("lab", policy_peers=PolicyPeers.NETWORK_SETS)

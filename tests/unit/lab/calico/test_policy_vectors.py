@@ -1,4 +1,4 @@
-"""What the lab's Felix makes of policies, by the same vectors as the judges: it shares no code with them."""
+"""Test the lab's independent Calico policy compiler against the judges' test vectors."""
 
 from ipaddress import IPv4Address
 
@@ -41,46 +41,46 @@ def _named(name, labels, namespace=None):
 
 
 def _cluster(world: World, cluster: str):
-    pods = [_pod(each) for each in world.endpoints if each.kind is EndpointKind.POD and each.cluster == cluster]
-    namespaces = [_named(name, labels) for (where, name), labels in world.namespaces.items() if where == cluster]
+    pods = [_pod(item) for item in world.endpoints if item.kind is EndpointKind.POD and item.cluster == cluster]
+    namespaces = [_named(name, labels) for (owner, name), labels in world.namespaces.items() if owner == cluster]
     accounts = [
         _named(name, labels, namespace)
-        for (where, namespace, name), labels in world.service_accounts.items()
-        if where == cluster
+        for (owner, namespace, name), labels in world.service_accounts.items()
+        if owner == cluster
     ]
     return pods, namespaces, accounts
 
 
 def _translation(world: World, cluster: str):
     local = list(endpoints(*_cluster(world, cluster)))
-    known = [each for _, each in local]
+    selectables = [item for _, item in local]
     if world.options.federation:
-        others = {each.cluster for each in world.endpoints} - {cluster, ""}
-        known += [each for other in others for _, each in endpoints(*_cluster(world, other))]
-    own_namespaces = {
-        each["metadata"]["name"]: inherited(NAMESPACE_PREFIX, each) for each in _cluster(world, cluster)[1]
+        others = {item.cluster for item in world.endpoints} - {cluster, ""}
+        selectables += [item for other in others for _, item in endpoints(*_cluster(world, other))]
+    namespace_labels = {
+        item["metadata"]["name"]: inherited(NAMESPACE_PREFIX, item) for item in _cluster(world, cluster)[1]
     }
-    for each in world.network_sets:
-        if each.cluster == cluster:
-            found = read_network_set(
-                _named(each.name, each.labels, each.namespace) | {"spec": {"nets": list(each.nets)}}
+    for item in world.network_sets:
+        if item.cluster == cluster:
+            network_set = read_network_set(
+                _named(item.name, item.labels, item.namespace) | {"spec": {"nets": list(item.nets)}}
             )
-            owner = own_namespaces[each.namespace] | {NAMESPACE_LABEL: each.namespace} if each.namespace else {}
-            known.append(known_set(found, owner))
+            owner = namespace_labels[item.namespace] | {NAMESPACE_LABEL: item.namespace} if item.namespace else {}
+            selectables.append(known_set(network_set, owner))
     tiers = [
-        read_tier(_named(each.name, {}) | {"spec": {"order": each.order, "defaultAction": each.default_action}})
-        for each in world.tiers
-        if each.cluster == cluster
+        read_tier(_named(item.name, {}) | {"spec": {"order": item.order, "defaultAction": item.default_action}})
+        for item in world.tiers
+        if item.cluster == cluster
     ]
     policies = [
-        KINDS[each.kind.value](_named(each.name, {}, each.namespace) | {"spec": dict(each.specs[0])})
-        for each in world.policies
-        if each.cluster == cluster and each.kind.value != "sgnp"
+        KINDS[item.kind.value](_named(item.name, {}, item.namespace) | {"spec": dict(item.specs[0])})
+        for item in world.policies
+        if item.cluster == cluster and item.kind.value != "sgnp"
     ]
-    translation = Translation(
-        standing_tiers() | {tier.name: tier for tier in tiers}, [each for each in policies if each], known
+    compiler = Translation(
+        standing_tiers() | {tier.name: tier for tier in tiers}, [item for item in policies if item], selectables
     )
-    return translation, {pod["metadata"]["name"]: each for pod, each in local}
+    return compiler, {pod["metadata"]["name"]: item for pod, item in local}
 
 
 def _allows(chain: Chain | None, peer: IPv4Address, flow) -> bool:
@@ -112,30 +112,30 @@ def _matches(match: Match, peer: IPv4Address, flow) -> bool:
     )
 
 
-def _end(world: World, policed: Endpoint, other: Endpoint, flow, *, outwards: bool) -> bool:
-    if policed.kind is not EndpointKind.POD:
+def _end(world: World, subject: Endpoint, peer: Endpoint, flow, *, outwards: bool) -> bool:
+    if subject.kind is not EndpointKind.POD:
         return True
-    if other.kind in HOSTS and other.node == policed.node:
+    if peer.kind in HOSTS and peer.node == subject.node:
         if not outwards:
             return True
         if world.options.default_endpoint_to_host_action == "Drop":
             return False
-    translation, local = _translation(world, policed.cluster)
-    pod = translation.pod(LocalPod(policed.node, "cali1", policed.address, local[policed.name]))
-    return _allows(pod.egress if outwards else pod.ingress, other.address, flow)
+    compiler, local = _translation(world, subject.cluster)
+    pod = compiler.pod(LocalPod(subject.node, "cali1", subject.address, local[subject.name]))
+    return _allows(pod.egress if outwards else pod.ingress, peer.address, flow)
 
 
 def _vectors():
     for vector in flow_vectors(Engine.CALICO):
         kinds = {policy.kind.value for policy in vector.world.policies}
-        # Host endpoints, Services in rules and ClusterNetworkPolicy are not played.
+        # The lab does not simulate host endpoints, Services in rules or ClusterNetworkPolicy.
         if kinds <= {*KINDS, "sgnp"} and not vector.world.host_endpoints and not vector.world.services:
             yield pytest.param(vector, id=vector.id)
 
 
 @pytest.mark.parametrize("vector", list(_vectors()))
-def test_a_flow_gets_through_as_calico_says(vector):
+def test_flow_verdict_matches_vector(vector):
     world, flow = vector.world, vector.flow
-    leaves = _end(world, flow.source, flow.target, flow, outwards=True)
-    arrives = _end(world, flow.target, flow.source, flow, outwards=False)
-    assert (leaves and arrives) is vector.allowed
+    egress_allowed = _end(world, flow.source, flow.target, flow, outwards=True)
+    ingress_allowed = _end(world, flow.target, flow.source, flow, outwards=False)
+    assert (egress_allowed and ingress_allowed) is vector.allowed

@@ -1,4 +1,4 @@
-"""Calico's objects as values, and what is no such object."""
+"""Test the parsing and validation of Calico resources."""
 
 from ipaddress import IPv4Network
 
@@ -15,7 +15,7 @@ from lab.calico.resources import (
 )
 
 
-def test_raw_objects_get_the_defaults_that_calico_fills_in():
+def test_applies_calico_defaults():
     pool = read_pool({"metadata": {"name": "p"}, "spec": {"cidr": "10.0.0.0/16"}})
     assert (pool.block_size, pool.vxlan_mode, pool.disabled, pool.nat_outgoing) == (26, "Never", False, False)
 
@@ -24,7 +24,7 @@ def test_raw_objects_get_the_defaults_that_calico_fills_in():
 
 
 @pytest.mark.parametrize(
-    ("spec", "counts"),
+    ("spec", "confirmed"),
     [
         ({"state": "confirmed", "deleted": "false"}, True),
         ({}, True),
@@ -33,13 +33,13 @@ def test_raw_objects_get_the_defaults_that_calico_fills_in():
         ({"state": "confirmed", "deleted": "true"}, False),
     ],
 )
-def test_only_confirmed_blocks_count(spec, counts):
+def test_reads_only_confirmed_affinities(spec, confirmed):
     affinity = read_block_affinity({"metadata": {"name": "a"}, "spec": {"node": "n", "cidr": "10.0.0.0/26"} | spec})
-    assert (affinity is not None) is counts
+    assert (affinity is not None) is confirmed
 
 
 @pytest.mark.parametrize(
-    ("read", "obj", "words"),
+    ("read", "obj", "message"),
     [
         (read_pool, {"kind": "IPPool", "metadata": {"name": "p"}, "spec": {}}, "IPPool/p: cidr is missing"),
         (read_pool, {"kind": "IPPool", "metadata": {"name": "p"}, "spec": {"cidr": "10.0.0.1/8"}}, "host bits"),
@@ -52,14 +52,14 @@ def test_only_confirmed_blocks_count(spec, counts):
         ),
     ],
 )
-def test_an_object_that_calico_would_refuse_is_named(read, obj, words):
-    with pytest.raises(BadObjectError, match=words):
+def test_rejects_invalid_object(read, obj, message):
+    with pytest.raises(BadObjectError, match=message):
         read(obj)
 
 
-def test_a_bad_object_does_not_hide_the_good_ones():
-    good = {"metadata": {"name": "b"}, "spec": {"cidr": "10.0.0.0/16"}}
+def test_read_all_skips_invalid_objects():
+    valid = {"metadata": {"name": "b"}, "spec": {"cidr": "10.0.0.0/16"}}
     errors = []
-    pools = read_all(read_pool, [good, {"metadata": {"name": "a"}, "spec": {}}], errors.append)
+    pools = read_all(read_pool, [valid, {"metadata": {"name": "a"}, "spec": {}}], errors.append)
     assert [pool.cidr for pool in pools] == [IPv4Network("10.0.0.0/16")]
     assert len(errors) == 1

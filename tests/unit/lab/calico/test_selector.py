@@ -1,4 +1,4 @@
-"""Calico's label selectors."""
+"""Test the lab's parser for Calico label selectors."""
 
 import pytest
 
@@ -42,9 +42,9 @@ WORKER = {"kubernetes.io/os": "linux"}
         ("inside != 'x'", True, True),
     ],
 )
-def test_a_selector_chooses_by_labels(selector, reflector, worker):
-    chooses = parse_selector(selector)
-    assert (chooses(REFLECTOR), chooses(WORKER)) == (reflector, worker)
+def test_selector_matches_labels(selector, reflector, worker):
+    matches = parse_selector(selector)
+    assert (matches(REFLECTOR), matches(WORKER)) == (reflector, worker)
 
 
 @pytest.mark.parametrize(
@@ -67,17 +67,17 @@ def test_a_selector_chooses_by_labels(selector, reflector, worker):
         "k starts 'v'",
     ],
 )
-def test_a_broken_selector_is_quoted_in_the_error(selector):
+def test_syntax_error_quotes_selector(selector):
     with pytest.raises(SelectorError) as error:
         parse_selector(selector)
     assert repr(selector) in str(error.value)
 
 
-def test_keys_may_be_those_that_a_pod_inherits_and_all_those_that_have_a_namespace():
+def test_key_prefix_and_scope_label():
     inherited = parse_selector("team == 'db' && all()", prefix="pcns.", within="projectcalico.org/namespace")
     assert inherited({"pcns.team": "db", "projectcalico.org/namespace": "web"})
     assert not inherited({"team": "db", "projectcalico.org/namespace": "web"})
     assert not inherited({"pcns.team": "db"})
-    outside = parse_selector("global()", within="projectcalico.org/namespace")
-    assert outside({})
-    assert not outside({"projectcalico.org/namespace": "web"})
+    global_only = parse_selector("global()", within="projectcalico.org/namespace")
+    assert global_only({})
+    assert not global_only({"projectcalico.org/namespace": "web"})

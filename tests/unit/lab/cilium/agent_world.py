@@ -1,4 +1,4 @@
-"""The state of an agent in a mesh of three clusters, one of which is away: for the tests of renderers and parsers."""
+"""Build sample Cilium agent state for renderer and parser tests: three clusters, one of them unreachable."""
 
 from __future__ import annotations
 
@@ -86,14 +86,14 @@ def path(status: str = "") -> PathHealth:
 
 
 def health() -> HealthReport:
-    def one(entry: NodeEntry, status: str = "") -> NodeHealth:
+    def node_health(entry: NodeEntry, status: str = "") -> NodeHealth:
         return NodeHealth(f"{entry.cluster}/{entry.name}", AddressHealth(entry.address, path(status), path(status)))
 
     return HealthReport(
         f"{EAST}/crdb-eastus-node1",
         (
-            one(node(EAST, 1, 1, NodeSource.LOCAL)),
-            one(node(WEST, 2, 1, NodeSource.CLUSTERMESH), "Connection timed out"),
+            node_health(node(EAST, 1, 1, NodeSource.LOCAL)),
+            node_health(node(WEST, 2, 1, NodeSource.CLUSTERMESH), "Connection timed out"),
         ),
         NOW,
         60,
@@ -101,15 +101,15 @@ def health() -> HealthReport:
 
 
 def agent_state(version: str = "1.16.5") -> AgentState:
-    own = node(EAST, 1, 1, NodeSource.LOCAL)
+    local = node(EAST, 1, 1, NodeSource.LOCAL)
     return AgentState(
         version=version,
         cluster=EAST,
         cluster_id=1,
-        node=own.name,
-        address=own.address,
-        router=own.router,
-        pod_cidr=own.pod_cidr,
+        node=local.name,
+        address=local.address,
+        router=local.router,
+        pod_cidr=local.pod_cidr,
         settings={
             "cluster-name": EAST,
             "cluster-id": "1",
@@ -121,7 +121,7 @@ def agent_state(version: str = "1.16.5") -> AgentState:
         kubernetes_version="1.36 (v1.36.0)",
         allocated=((IPv4Address("10.10.0.1"), "router"), (IPv4Address("10.10.0.17"), "default/demo-1-1")),
         nodes=(
-            own,
+            local,
             node(EAST, 1, 2, NodeSource.CUSTOM_RESOURCE),
             node(WEST, 2, 1, NodeSource.CLUSTERMESH),
         ),

@@ -1,4 +1,4 @@
-"""The parts of an agent: endpoints and identities of pods, settings on nodes, what goes into a store, the socket."""
+"""Test the simulated Cilium agent's endpoints, identities, kvstore export, Secret mounts and socket."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ WITHIN_S = 10
 
 
 class Kind:
-    """A reflector of one kind, filled by hand."""
+    """A reflector that the test populates."""
 
     def __init__(self) -> None:
         self.objects: dict[tuple[str, str], dict] = {}
@@ -55,7 +55,7 @@ class Kind:
 
 
 class Cluster:
-    """A cluster's objects, and the API that they are written by."""
+    """Serves as both the watch caches and the API client of a cluster."""
 
     def __init__(self) -> None:
         for name in ("nodes", "endpoints", "identities", "pods", "namespaces", "services", "slices", "secrets"):
@@ -72,8 +72,8 @@ class Cluster:
 
     async def patch(self, resource, name, patch, namespace=None):
         self.writes.append(("patch", name))
-        held = self._kinds[resource].get(name, namespace)
-        self._kinds[resource].put({**held, **patch, "metadata": {**held["metadata"], **patch["metadata"]}})
+        current = self._kinds[resource].get(name, namespace)
+        self._kinds[resource].put({**current, **patch, "metadata": {**current["metadata"], **patch["metadata"]}})
 
     async def delete(self, resource, name, namespace=None, uid=None):
         self.writes.append(("delete", name))
@@ -92,14 +92,14 @@ def endpoints(cluster: Cluster) -> LocalEndpoints:
     return LocalEndpoints(NODE, ADDRESS, EAST_CLUSTER, cluster, IdentityAllocator(cluster))
 
 
-def test_every_local_pod_with_a_network_of_its_own_has_an_endpoint():
+def test_creates_endpoints_only_for_local_pod_network_pods():
     cluster = Cluster()
-    for each in (
+    for obj in (
         pod("demo"),
         pod("other-node", "10.10.1.17", node="crdb-eastus-node2"),
         pod("on-the-node", "10.1.1.4", hostNetwork=True),
     ):
-        cluster.pods.put(each)
+        cluster.pods.put(obj)
     local = endpoints(cluster)
     asyncio.run(local.sync())
     (entry,) = local.entries
@@ -109,7 +109,7 @@ def test_every_local_pod_with_a_network_of_its_own_has_an_endpoint():
     assert entry.device.startswith("lxc")
 
 
-def test_pods_with_the_same_labels_share_one_identity_and_nothing_is_written_twice():
+def test_shares_identity_and_avoids_redundant_writes():
     cluster = Cluster()
     cluster.pods.put(pod("a", "10.10.0.17"))
     cluster.pods.put(pod("b", "10.10.0.18"))
@@ -121,7 +121,7 @@ def test_pods_with_the_same_labels_share_one_identity_and_nothing_is_written_twi
     assert len(cluster.writes) == written
 
 
-def test_an_endpoint_goes_with_its_pod_and_follows_a_new_pod_of_the_same_name():
+def test_endpoint_tracks_pod_replacement_and_deletion():
     cluster = Cluster()
     cluster.pods.put(pod("db-0"))
     local = endpoints(cluster)
@@ -134,7 +134,7 @@ def test_an_endpoint_goes_with_its_pod_and_follows_a_new_pod_of_the_same_name():
     assert (list(cluster.endpoints), local.entries) == ([], ())
 
 
-def test_an_endpoint_that_somebody_removed_is_made_again():
+def test_recreates_deleted_endpoint():
     cluster = Cluster()
     cluster.pods.put(pod("demo"))
     local = endpoints(cluster)
@@ -145,7 +145,7 @@ def test_an_endpoint_that_somebody_removed_is_made_again():
     assert len(list(cluster.endpoints)) == 1
 
 
-def test_an_agent_that_restarts_finds_what_it_made_before():
+def test_restarted_agent_reuses_objects():
     cluster = Cluster()
     cluster.pods.put(pod("demo"))
     before, after = endpoints(cluster), endpoints(cluster)
@@ -168,31 +168,31 @@ def service(name: str, **annotations: str) -> dict:
     }
 
 
-def test_a_store_holds_the_own_cluster_and_the_services_that_are_global():
+def test_exports_local_state_and_global_services():
     cluster = Cluster()
     cluster.nodes.put(cilium_node(NODE))
     cluster.pods.put(pod("demo"))
     asyncio.run(endpoints(cluster).sync())
     cluster.services.put(service("own"))
     cluster.services.put(service("shared", **{"service.cilium.io/global": "true"}))
-    number = next(iter(cluster.identities))["metadata"]["name"]
+    identity = next(iter(cluster.identities))["metadata"]["name"]
     assert sorted(contents(EAST, keys.StoredConfig(1, True), cluster)) == [
-        f"cilium/state/identities/v1/id/{number}",
+        f"cilium/state/identities/v1/id/{identity}",
         "cilium/state/ip/v1/default/10.10.0.17",
         f"cilium/state/nodes/v1/{EAST}/{NODE}",
         f"cilium/state/services/v1/{EAST}/default/shared",
     ]
 
 
-def test_a_global_service_has_the_backends_that_other_clusters_share():
+def test_global_service_includes_shared_remote_backends():
     cluster = Cluster()
     cluster.services.put(service("shared", **{"service.cilium.io/global": "true"}))
     backend = keys.Backend(IPv4Address("10.11.0.17"), 8080, "west")
-    told = {
+    services = {
         name: keys.StoredService("west", 2, "default", name, (backend,), shared=shared)
         for name, shared in (("shared", True), ("kept", False))
     }
-    west = SimpleNamespace(knowledge=SimpleNamespace(services=told))
+    west = SimpleNamespace(knowledge=SimpleNamespace(services=services))
     (entry,) = cluster_view.services(cluster, EAST, [west])
     assert entry.backends == (backend,)
 
@@ -208,7 +208,7 @@ async def until(condition) -> None:
             await asyncio.sleep(0.01)
 
 
-def test_settings_follow_their_secrets_and_a_change_on_one_node_stays_until_then(tmp_path):
+def test_mounts_rewrite_only_changed_secret_keys(tmp_path):
     async def scenario():
         cluster, folders = Cluster(), [tmp_path / "a", tmp_path / "b"]
         cluster.secrets.put(secret(CLUSTERMESH_SECRET, west=b"endpoints:\n- https://west:1\n"))
@@ -232,7 +232,7 @@ def test_settings_follow_their_secrets_and_a_change_on_one_node_stays_until_then
 
 
 @pytest.mark.parametrize("change", ["write", "replace", "remove"])
-def test_a_change_in_a_folder_is_told(tmp_path, change):
+def test_folder_watch_reports_change(tmp_path, change):
     (tmp_path / "old").write_text("old")
 
     async def scenario():
@@ -251,17 +251,17 @@ def test_a_change_in_a_folder_is_told(tmp_path, change):
     asyncio.run(scenario())
 
 
-def test_the_program_prints_what_the_agent_answers_and_exits_as_it_says(tmp_path):
+def test_client_relays_output_and_exit_code(tmp_path):
     copy = tmp_path / "cilium-dbg"
     copy.write_text(Path(program.__file__).read_text().replace(program.SOCKET, str(tmp_path / "cilium.sock")))
-    asked = []
+    requests = []
 
-    async def answer(question: api.Question) -> api.Reply:
-        asked.append(question.argv)
+    async def handler(request: api.Question) -> api.Reply:
+        requests.append(request.argv)
         return api.Reply("out\n", "err\n", 3)
 
     async def scenario():
-        server = asyncio.create_task(api.serve(tmp_path / "cilium.sock", answer))
+        server = asyncio.create_task(api.serve(tmp_path / "cilium.sock", handler))
         await until((tmp_path / "cilium.sock").exists)
         run = await asyncio.to_thread(
             subprocess.run, [sys.executable, copy, "status", "-o", "json"], capture_output=True, text=True
@@ -272,18 +272,18 @@ def test_the_program_prints_what_the_agent_answers_and_exits_as_it_says(tmp_path
 
     run = asyncio.run(scenario())
     assert (run.returncode, run.stdout, run.stderr) == (3, "out\n", "err\n")
-    assert asked == [("cilium-dbg", "status", "-o", "json")]
-    gone = subprocess.run([sys.executable, copy, "status"], capture_output=True, text=True)
-    assert gone.returncode == 1
-    assert "Is the agent running?" in gone.stderr
+    assert requests == [("cilium-dbg", "status", "-o", "json")]
+    without_agent = subprocess.run([sys.executable, copy, "status"], capture_output=True, text=True)
+    assert without_agent.returncode == 1
+    assert "Is the agent running?" in without_agent.stderr
 
 
-def test_a_question_that_cannot_be_answered_costs_no_other(tmp_path):
-    async def answer(question: api.Question) -> api.Reply:
-        raise RuntimeError(question.argv)
+def test_server_survives_handler_error(tmp_path):
+    async def handler(request: api.Question) -> api.Reply:
+        raise RuntimeError(request.argv)
 
     async def scenario():
-        server = asyncio.create_task(api.serve(tmp_path / "cilium.sock", answer))
+        server = asyncio.create_task(api.serve(tmp_path / "cilium.sock", handler))
         await until((tmp_path / "cilium.sock").exists)
         for _ in range(2):
             reader, writer = await asyncio.open_unix_connection(tmp_path / "cilium.sock")

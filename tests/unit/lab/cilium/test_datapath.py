@@ -1,4 +1,4 @@
-"""A node's datapath before any kernel is asked: what `ip` and `nft` are told, and how the answers are read."""
+"""Test the `ip` and `nft` commands of the simulated Cilium datapath against a fake kernel."""
 
 from ipaddress import IPv4Address, IPv4Network
 
@@ -15,25 +15,27 @@ WEST_2 = TunnelEntry(IPv4Network("10.11.1.0/24"), IPv4Address("10.2.1.5"))
 
 
 class Kernel:
-    """Remembers what it is told; refuses what is in `refused`."""
+    """Records commands, and fails those that contain a string in `fail_on`."""
 
     def __init__(self, monkeypatch):
-        self.orders, self.forgotten, self.rules, self.refused = [], [], "", ()
+        self.commands, self.deletions, self.rules, self.fail_on = [], [], "", ()
         monkeypatch.setattr(datapath.kernel, "ip", self.ip)
-        monkeypatch.setattr(datapath.kernel, "forget", lambda _program, _netns, orders: self.forgotten.extend(orders))
+        monkeypatch.setattr(
+            datapath.kernel, "forget", lambda _program, _netns, commands: self.deletions.extend(commands)
+        )
         monkeypatch.setattr(datapath.kernel, "load_rules", lambda _netns, _table, rules: setattr(self, "rules", rules))
 
-    def ip(self, _netns, orders):
-        for order in orders:
-            if any(text in order for text in self.refused):
-                raise KernelError(order)
-            self.orders.append(order)
+    def ip(self, _netns, commands):
+        for command in commands:
+            if any(text in command for text in self.fail_on):
+                raise KernelError(command)
+            self.commands.append(command)
 
-    def taken(self):
-        """What it was told since the last look."""
-        told = (self.orders, self.forgotten)
-        self.orders, self.forgotten = [], []
-        return told
+    def drain(self):
+        """Return and clear the recorded (commands, deletions)."""
+        recorded = (self.commands, self.deletions)
+        self.commands, self.deletions = [], []
+        return recorded
 
 
 @pytest.fixture
@@ -43,15 +45,15 @@ def kernel(monkeypatch):
 
 @pytest.fixture
 def node(kernel):
-    made = datapath.Datapath("node", IPv4Address("10.1.1.4"))
-    made.set_up(ROUTER, POD_CIDR, SETTINGS)
-    return made
+    path = datapath.Datapath("node", IPv4Address("10.1.1.4"))
+    path.set_up(ROUTER, POD_CIDR, SETTINGS)
+    return path
 
 
-def test_a_tunnel_is_a_neighbour_an_entry_and_a_route(kernel, node):
-    kernel.taken()
+def test_tunnel_adds_neighbor_map_entry_and_route(kernel, node):
+    kernel.drain()
     node.sync([WEST_1])
-    assert kernel.taken()[0] == [
+    assert kernel.drain()[0] == [
         "neigh replace 10.2.1.4 lladdr 66:c1:0a:02:01:04 dev cilium_vxlan nud permanent",
         "route replace 10.11.0.0/24 table 1002 encap ip id 2 dst 10.2.1.4 via 10.2.1.4 dev cilium_vxlan onlink "
         "src 10.10.0.1 mtu 1450",
@@ -59,66 +61,66 @@ def test_a_tunnel_is_a_neighbour_an_entry_and_a_route(kernel, node):
     ]
 
 
-def test_only_what_differs_is_told(kernel, node):
+def test_sync_is_incremental(kernel, node):
     node.sync([WEST_1, WEST_2])
-    kernel.taken()
+    kernel.drain()
     node.sync([WEST_2, WEST_1])
-    assert kernel.taken() == ([], [])
+    assert kernel.drain() == ([], [])
     node.sync([WEST_2])
-    orders, forgotten = kernel.taken()
-    assert orders == []
-    assert forgotten == [
+    commands, deletions = kernel.drain()
+    assert commands == []
+    assert deletions == [
         "route del 10.11.0.0/24 table 1002",
         "route del 10.11.0.0/24 dev cilium_host",
         "neigh del 10.2.1.4 dev cilium_vxlan",
     ]
 
 
-def test_a_block_that_moves_to_another_node_is_never_without_an_entry(kernel, node):
+def test_moved_cidr_is_replaced_without_deletion(kernel, node):
     node.sync([WEST_1])
-    kernel.taken()
+    kernel.drain()
     node.sync([TunnelEntry(WEST_1.prefix, WEST_2.endpoint)])
-    orders, forgotten = kernel.taken()
-    assert forgotten == ["neigh del 10.2.1.4 dev cilium_vxlan"]
-    assert any(order.startswith("route replace 10.11.0.0/24 table 1002") for order in orders)
+    commands, deletions = kernel.drain()
+    assert deletions == ["neigh del 10.2.1.4 dev cilium_vxlan"]
+    assert any(command.startswith("route replace 10.11.0.0/24 table 1002") for command in commands)
 
 
-def test_what_the_kernel_refused_is_tried_again(kernel, node):
-    kernel.refused = ("10.11.0.0/24 table",)
+def test_retries_failed_commands(kernel, node):
+    kernel.fail_on = ("10.11.0.0/24 table",)
     with pytest.raises(KernelError):
         node.sync([WEST_1])
-    kernel.refused = ()
-    kernel.taken()
+    kernel.fail_on = ()
+    kernel.drain()
     node.sync([WEST_1])
-    assert len(kernel.taken()[0]) == 3
+    assert len(kernel.drain()[0]) == 3
 
 
-def test_a_node_is_set_up_once_and_anew_when_it_is_another(kernel, node):
+def test_set_up_reruns_only_on_config_change(kernel, node):
     node.sync([WEST_1])
-    kernel.taken()
+    kernel.drain()
     node.set_up(ROUTER, POD_CIDR, SETTINGS)
-    assert kernel.taken() == ([], [])
+    assert kernel.drain() == ([], [])
     node.set_up(IPv4Address("10.10.9.1"), IPv4Network("10.10.9.0/24"), SETTINGS)
-    orders, forgotten = kernel.taken()
-    assert "link del cilium_vxlan" in forgotten
-    assert "address add 10.10.9.1/32 dev cilium_host" in orders
+    commands, deletions = kernel.drain()
+    assert "link del cilium_vxlan" in deletions
+    assert "address add 10.10.9.1/32 dev cilium_host" in commands
     node.sync([WEST_1])
-    assert len(kernel.taken()[0]) == 3
+    assert len(kernel.drain()[0]) == 3
 
 
-def test_a_set_up_that_failed_leaves_nothing(kernel):
-    kernel.refused = ("cilium_vxlan",)
+def test_failed_set_up_rolls_back(kernel):
+    kernel.fail_on = ("cilium_vxlan",)
     with pytest.raises(KernelError):
         datapath.Datapath("node", IPv4Address("10.1.1.4")).set_up(ROUTER, POD_CIDR, SETTINGS)
-    assert "link del cilium_host" in kernel.forgotten
+    assert "link del cilium_host" in kernel.deletions
 
 
-def test_nothing_is_masqueraded_towards_the_clusters_pods_and_the_mesh(kernel, node):
-    outwards, inwards = (line.strip() for line in kernel.rules.splitlines() if "masquerade" in line)
-    assert outwards.startswith(
+def test_snat_exempts_pod_cidrs_and_tunnels(kernel, node):
+    pod_rule, host_rule = (line.strip() for line in kernel.rules.splitlines() if "masquerade" in line)
+    assert pod_rule.startswith(
         'ip saddr 10.10.0.0/24 ip daddr != { 10.10.0.0/16, 10.20.0.0/16 } oifname != "cilium_*" counter masquerade'
     )
-    assert inwards.startswith('ip saddr != 10.10.0.0/24 oifname "cilium_vxlan" counter snat to 10.10.0.1')
+    assert host_rule.startswith('ip saddr != 10.10.0.0/24 oifname "cilium_vxlan" counter snat to 10.10.0.1')
 
 
 ANSWER = (
@@ -134,18 +136,18 @@ ANSWER = (
         (2, "[ ", "Error: ipv4: FIB table does not exist.\nDump terminated", ()),
     ],
 )
-def test_the_tunnel_map_is_what_the_kernel_says(monkeypatch, code, out, err, entries):
-    answer = type("Done", (), {"returncode": code, "stdout": out, "stderr": err})
-    monkeypatch.setattr(datapath.subprocess, "run", lambda *_, **__: answer)
+def test_parses_tunnel_map(monkeypatch, code, out, err, entries):
+    result = type("Done", (), {"returncode": code, "stdout": out, "stderr": err})
+    monkeypatch.setattr(datapath.subprocess, "run", lambda *_, **__: result)
     assert datapath.tunnel_map("node") == entries
 
 
-def test_the_settings_mtu_is_that_of_devices_and_routes_leave_room_for_the_header(kernel):
-    made = datapath.Datapath("node", IPv4Address("10.1.1.4"))
-    assert made.mtu == 1500
-    made.set_up(ROUTER, POD_CIDR, SETTINGS | {"mtu": "1400"})
-    made.sync([WEST_1])
-    orders = kernel.taken()[0]
-    assert made.mtu == 1400
-    assert all(" mtu 1400 " in order for order in orders if order.startswith("link add"))
-    assert all(order.endswith(" mtu 1350") for order in orders if order.startswith("route replace"))
+def test_route_mtu_subtracts_vxlan_overhead(kernel):
+    path = datapath.Datapath("node", IPv4Address("10.1.1.4"))
+    assert path.mtu == 1500
+    path.set_up(ROUTER, POD_CIDR, SETTINGS | {"mtu": "1400"})
+    path.sync([WEST_1])
+    commands = kernel.drain()[0]
+    assert path.mtu == 1400
+    assert all(" mtu 1400 " in command for command in commands if command.startswith("link add"))
+    assert all(command.endswith(" mtu 1350") for command in commands if command.startswith("route replace"))

@@ -1,4 +1,4 @@
-"""`cilium-dbg policy get` and what `endpoint list` says of policy."""
+"""Test the policy output of `cilium-dbg policy get` and `cilium-dbg endpoint list`."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ POLICY = PolicyEntry("cnp", "shop", "closed", "7f", (SPEC,))
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_policies_are_told_with_where_their_labels_come_from_and_what_they_are_derived_from(version):
-    told = render_list(
+def test_policy_includes_label_sources_and_origin(version):
+    output = render_list(
         replace(agent_state(version), policies=(POLICY,), policy_revision=7), parse(["policy", "get"])
     ).out
-    rules, _, revision = told.rpartition("Revision: ")
+    rules, _, revision = output.rpartition("Revision: ")
     (rule,) = json.loads(rules)
     assert revision == "7\n"
     assert rule["endpointSelector"]["matchLabels"] == {"any:app": "db", "k8s:io.kubernetes.pod.namespace": "shop"}
@@ -32,17 +32,17 @@ def test_policies_are_told_with_where_their_labels_come_from_and_what_they_are_d
     assert {label["value"] for label in rule["labels"]} == {"CiliumNetworkPolicy", "closed", "shop", "7f"}
 
 
-def test_as_json_the_rules_are_a_text():
-    told = json.loads(
+def test_json_embeds_rules_as_string():
+    output = json.loads(
         render_list(replace(agent_state(), policies=(POLICY,)), parse(["policy", "get", "-o", "json"])).out
     )
-    assert json.loads(told["policy"])[0]["endpointSelector"]
-    assert told["revision"] == 1
+    assert json.loads(output["policy"])[0]["endpointSelector"]
+    assert output["revision"] == 1
 
 
-def test_endpoints_say_in_which_directions_policy_is_enforced_on_them():
+def test_endpoint_list_shows_enforced_directions():
     before = agent_state()
-    policed = replace(before, endpoints=(replace(before.endpoints[0], policed=(True, False)),))
-    told, *_ = json.loads(render_list(policed, parse(["endpoint", "list", "-o", "json"])).out)
-    assert told["status"]["policy"]["realized"]["policy-enabled"] == "ingress"
-    assert "Enabled" in render_list(policed, parse(["endpoint", "list"])).out
+    enforced = replace(before, endpoints=(replace(before.endpoints[0], policed=(True, False)),))
+    endpoint, *_ = json.loads(render_list(enforced, parse(["endpoint", "list", "-o", "json"])).out)
+    assert endpoint["status"]["policy"]["realized"]["policy-enabled"] == "ingress"
+    assert "Enabled" in render_list(enforced, parse(["endpoint", "list"])).out

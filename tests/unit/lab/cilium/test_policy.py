@@ -1,4 +1,4 @@
-"""What an agent of the lab makes of policies, of its version and of its settings."""
+"""Test how the simulated Cilium agent compiles policies, by version and settings."""
 
 from __future__ import annotations
 
@@ -41,8 +41,8 @@ def policy(**spec):
     return {"metadata": {"name": "p"}, "spec": {"endpointSelector": {"matchLabels": {"app": "cockroachdb"}}, **spec}}
 
 
-def rules(obj, dialect=OLD, **settings):
-    return translate([DATABASE], read_policy(obj, dialect), KNOWN, Settings(EAST, **settings))
+def rules(obj, semantics=OLD, **settings):
+    return translate([DATABASE], read_policy(obj, semantics), KNOWN, Settings(EAST, **settings))
 
 
 def networks(*addresses):
@@ -52,48 +52,48 @@ def networks(*addresses):
 CLIENTS = [{"matchLabels": {"app": "client"}}]
 
 
-def test_peers_without_a_cluster_are_of_all_clusters_up_to_1_18_and_of_the_own_one_later():
+def test_default_cluster_scope_of_peers():
     obj = policy(ingress=[{"fromEndpoints": CLIENTS, "toPorts": CLIENT_PORT}])
-    ((old,), (new,)) = (rules(obj, dialect)[0].ingress.rules for dialect in (OLD, NEW))
+    ((old,), (new,)) = (rules(obj, semantics)[0].ingress.rules for semantics in (OLD, NEW))
     assert old.match.peers == networks(NEAR, FAR)
     assert new.match.peers == networks(NEAR)
 
 
-def test_the_setting_for_the_own_cluster_means_something_since_1_18():
+def test_default_local_cluster_setting_since_1_18():
     settings = {"policy-default-local-cluster": "true"}
     assert not Dialect.of_settings(EAST, (1, 17), settings).local_cluster
     assert Dialect.of_settings(EAST, (1, 18), settings).local_cluster
     assert not Dialect.of_settings(EAST, (1, 19), {}).local_cluster
 
 
-def test_a_pod_that_no_policy_is_about_is_not_policed():
+def test_unselected_pod_has_no_rules():
     assert not rules({"metadata": {"name": "p"}, "spec": {"endpointSelector": {"matchLabels": {"app": "other"}}}})
 
 
-def test_a_direction_without_rules_stays_open():
+def test_direction_without_rules_is_not_enforced():
     (pod,) = rules(policy(ingress=[{"fromEndpoints": CLIENTS}]))
     assert pod.ingress.otherwise is Action.DROP
     assert pod.egress is None
 
 
-def test_an_empty_rule_closes_the_direction_and_lets_nobody_in():
+def test_empty_rule_denies_all():
     (pod,) = rules(policy(egress=[{}]))
     assert (pod.egress.rules, pod.egress.otherwise) == ((), Action.DROP)
 
 
-def test_denials_come_first():
+def test_deny_rules_precede_allow_rules():
     (pod,) = rules(policy(ingress=[{"fromEndpoints": CLIENTS}], ingressDeny=[{"fromEntities": ["all"]}]))
     assert [rule.action for rule in pod.ingress.rules] == [Action.DROP, Action.ACCEPT]
     assert pod.ingress.rules[0].comment == "ccnp/p/ingressDeny/0"
 
 
-def test_default_deny_can_be_left_out_since_1_16():
+def test_default_deny_opt_out_since_1_16():
     obj = policy(ingressDeny=[{"fromEntities": ["world"]}], enableDefaultDeny={"ingress": False})
     assert rules(obj)[0].ingress.otherwise is Action.ACCEPT
     assert rules(obj, Dialect(EAST, (1, 15), False))[0].ingress.otherwise is Action.DROP
 
 
-def test_networks_never_mean_pods_and_mean_nodes_only_where_that_is_set():
+def test_cidr_excludes_pods_and_by_default_nodes():
     obj = policy(ingress=[{"fromCIDR": ["10.0.0.0/8"]}])
     (rule,) = rules(obj)[0].ingress.rules
     assert rule.match == Match(networks("10.0.0.0/8"), networks(OWN, NEAR, FAR, NODE))
@@ -101,19 +101,19 @@ def test_networks_never_mean_pods_and_mean_nodes_only_where_that_is_set():
     assert rule.match.not_peers == networks(OWN, NEAR, FAR)
 
 
-def test_a_port_without_a_protocol_is_of_all_three_that_have_ports():
+def test_port_without_protocol_matches_tcp_udp_sctp():
     (pod,) = rules(policy(ingress=[{"fromEndpoints": CLIENTS, "toPorts": [{"ports": [{"port": "26257"}]}]}]))
     assert [rule.match.protocol for rule in pod.ingress.rules] == ["tcp", "udp", "sctp"]
 
 
-def test_ranges_of_ports_are_known_since_1_16():
+def test_port_ranges_since_1_16():
     ports = [{"ports": [{"port": "26257", "endPort": 26260, "protocol": "TCP"}]}]
     obj = policy(ingress=[{"fromEndpoints": CLIENTS, "toPorts": ports}])
     assert rules(obj)[0].ingress.rules[0].match.ports == ((26257, 26260),)
     assert rules(obj, Dialect(EAST, (1, 15), False))[0].ingress.rules[0].match.ports == ((26257, 26257),)
 
 
-def test_a_named_port_is_that_of_the_pod_that_is_called():
+def test_named_port_resolves_at_destination():
     def named(name):
         ports = [{"ports": [{"port": name, "protocol": "TCP"}]}]
         return rules(policy(ingress=[{"fromEndpoints": CLIENTS, "toPorts": ports}]))[0].ingress.rules
@@ -122,7 +122,7 @@ def test_a_named_port_is_that_of_the_pod_that_is_called():
     assert named("console") == ()
 
 
-def test_modes_decide_whether_a_pod_is_closed_at_all():
+def test_enforcement_modes():
     obj = policy(ingress=[{"fromEndpoints": CLIENTS}])
     assert not rules(obj, mode=Mode.NEVER)
     (pod,) = rules(obj, mode=Mode.ALWAYS)
@@ -130,7 +130,7 @@ def test_modes_decide_whether_a_pod_is_closed_at_all():
     assert Settings.of(EAST, {"policy-audit-mode": "true"}).mode is Mode.NEVER
 
 
-def test_what_the_lab_does_not_do_is_said_and_the_rest_enforced():
+def test_warns_of_l7_rules_and_enforces_l4():
     ports = [{**CLIENT_PORT[0], "rules": {"http": [{"method": "GET"}]}}]
     (spec,) = read_policy(policy(ingress=[{"fromEndpoints": CLIENTS, "toPorts": ports}]), OLD)
     assert "rules" in spec.notes[0]
@@ -139,16 +139,22 @@ def test_what_the_lab_does_not_do_is_said_and_the_rest_enforced():
 
 
 @pytest.mark.parametrize(
-    ("spec", "said"),
+    ("spec", "message"),
     [
         ({"ingress": [{"fromEndpoints": CLIENTS, "fromCIDR": ["10.0.0.0/8"]}]}, "several kinds"),
-        ({"ingress": [{"fromEntities": ["everybody"]}]}, "no entity 'everybody'"),
+        ({"ingress": [{"fromEntities": ["everybody"]}]}, "unknown entity 'everybody'"),
         ({"ingress": [{"toPorts": CLIENT_PORT, "icmps": [{"fields": [{"type": 8}]}]}]}, "both toPorts and icmps"),
-        ({"ingress": [{"fromCIDRSet": [{"cidr": "10.0.0.0/16", "except": ["10.1.0.0/24"]}]}]}, "not in it"),
+        (
+            {"ingress": [{"fromCIDRSet": [{"cidr": "10.0.0.0/16", "except": ["10.1.0.0/24"]}]}]},
+            "CIDR outside 10.0.0.0/16",
+        ),
         ({"egress": [{"toPorts": [{"ports": [{"port": "1"}] * 41}]}]}, "more than 40"),
-        ({"ingress": [{"fromEndpoints": [{"matchExpressions": [{"key": "a", "operator": "Is"}]}]}]}, "no condition"),
+        (
+            {"ingress": [{"fromEndpoints": [{"matchExpressions": [{"key": "a", "operator": "Is"}]}]}]},
+            "invalid match expression",
+        ),
     ],
 )
-def test_a_policy_that_cilium_refuses_is_refused_whole(spec, said):
-    with pytest.raises(PolicyError, match=said):
+def test_rejects_invalid_policy(spec, message):
+    with pytest.raises(PolicyError, match=message):
         read_policy(policy(**spec), OLD)

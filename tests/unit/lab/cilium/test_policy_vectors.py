@@ -1,4 +1,4 @@
-"""What the lab's Cilium agents enforce, against the vectors that the judges of policy are tested with, too."""
+"""Test the lab's independent Cilium policy compiler against the judges' test vectors."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ VECTORS = Path(__file__).parents[2] / "analysis" / "policy" / "vectors.yaml"
 READERS = {"cilium", "ccnp", "knp"}
 NOT_IN_THE_LAB = {"toServices", "nodeSelector", "toFQDNs", "fromNodes", "toNodes"}
 AT_THE_NODE = {"localhost", "node-to-local-pod"}
-"""What a node sends to its own pods passes none of the hooks that pods' packets are policed at."""
+"""Traffic from a node to its own pods bypasses the policy hooks."""
 
 WITH_ADDRESSES_OF_PODS = {"K8S-26b"}
-"""Whether an ipBlock means pods is up to the plugin, and to Cilium it does not."""
+"""Kubernetes lets the plugin decide whether an ipBlock matches pods. In Cilium it does not."""
 
 
 @cache
@@ -35,7 +35,7 @@ def document() -> dict[str, Any]:
 
 def vectors() -> Iterator[Any]:
     for group in document()["flow_groups"]:
-        policies = [document()["library"][each] if isinstance(each, str) else each for each in group["policies"]]
+        policies = [document()["library"][entry] if isinstance(entry, str) else entry for entry in group["policies"]]
         if group["engine"] == "calico" or not {policy["kind"] for policy in policies} <= READERS:
             continue
         if any(field in repr(policies) for field in NOT_IN_THE_LAB):
@@ -49,36 +49,38 @@ def vectors() -> Iterator[Any]:
 
 
 def _of_one_node(flow: dict[str, Any], engine: str) -> bool:
-    """Kubernetes leaves open what lies between a pod and its own node; the agents do as Cilium says."""
+    """Detect a Kubernetes vector between a pod and its node, where the specification defers to the plugin."""
     ends = [endpoint(flow[side]) for side in ("src", "dst")]
     nodes = {end["node"] for end in ends if "node" in end}
     return engine == "kubernetes" and len(nodes) == 1 and any(end["type"] != "pod" for end in ends)
 
 
-def decides(group, policies, own, peer, direction, flow) -> bool:
-    if own["type"] != "pod":
+def decides(group, policies, subject, peer, direction, flow) -> bool:
+    if subject["type"] != "pod":
         return True
-    options, cluster = group.get("options", {}), own["cluster"]
+    options, cluster = group.get("options", {}), subject["cluster"]
     local = group["engine"] == "kubernetes" or options.get("policyDefaultLocalCluster", True)
-    dialect = Dialect(cluster, (1, 19), local)
+    semantics = Dialect(cluster, (1, 19), local)
     config = {
         "enable-policy": options.get("policyEnforcementMode", "default"),
         "policy-cidr-match-mode": options.get("policyCIDRMatchMode", ""),
     }
     specs = [
-        spec for policy in policies if cluster in policy.get("clusters", ["a"]) for spec in specs_of(policy, dialect)
+        spec for policy in policies if cluster in policy.get("clusters", ["a"]) for spec in specs_of(policy, semantics)
     ]
-    ports = {(name, text.split("/")[0].lower()): int(text.split("/")[1]) for name, text in own.get("ports", {}).items()}
-    pod = LocalPod(IPv4Address(own["ip"]), labels_of(own), "lxc1", ports)
+    ports = {
+        (name, text.split("/")[0].lower()): int(text.split("/")[1]) for name, text in subject.get("ports", {}).items()
+    }
+    pod = LocalPod(IPv4Address(subject["ip"]), labels_of(subject), "lxc1", ports)
     rules = translate([pod], specs, known(cluster), Settings.of(cluster, config))
     chain = getattr(rules[0], direction.value) if rules else None
     return chain is None or passes(chain, IPv4Address(peer["ip"]), flow)
 
 
-def specs_of(policy, dialect):
+def specs_of(policy, semantics):
     meta = {"name": policy["name"]} | ({"namespace": policy["ns"]} if "ns" in policy else {})
     obj = {"metadata": meta} | {key: policy[key] for key in ("spec", "specs") if key in policy}
-    return [read_network_policy(obj, dialect)] if policy["kind"] == "knp" else read_policy(obj, dialect)
+    return [read_network_policy(obj, semantics)] if policy["kind"] == "knp" else read_policy(obj, semantics)
 
 
 def passes(chain: Chain, peer: IPv4Address, flow: dict[str, Any]) -> bool:
@@ -102,36 +104,36 @@ def matches(match: Match, peer: IPv4Address, flow: dict[str, Any]) -> bool:
 
 
 def endpoint(name: str) -> dict[str, Any]:
-    return next(each for each in document()["fixture"]["endpoints"] if each["name"] == name)
+    return next(entry for entry in document()["fixture"]["endpoints"] if entry["name"] == name)
 
 
-def labels_of(each: dict[str, Any], seen_from: str = "") -> tuple[str, ...]:
-    if each["type"] != "pod":
-        return ("reserved:host",) if each["node"] == seen_from else ("reserved:remote-node",)
-    cluster, namespace = each["cluster"], each["ns"]
-    own = [f"k8s:{key}={value}" for key, value in each["labels"].items()]
+def labels_of(entry: dict[str, Any], local_node: str = "") -> tuple[str, ...]:
+    if entry["type"] != "pod":
+        return ("reserved:host",) if entry["node"] == local_node else ("reserved:remote-node",)
+    cluster, namespace = entry["cluster"], entry["ns"]
+    labels = [f"k8s:{key}={value}" for key, value in entry["labels"].items()]
     inherited = document()["fixture"]["namespaces"].get(f"{cluster}/{namespace}", {})
-    own += [f"k8s:io.cilium.k8s.namespace.labels.{key}={value}" for key, value in inherited.items()]
-    own += [f"k8s:io.cilium.k8s.policy.cluster={cluster}", f"k8s:io.kubernetes.pod.namespace={namespace}"]
-    return tuple(sorted((*own, f"k8s:io.cilium.k8s.policy.serviceaccount={each['sa']}")))
+    labels += [f"k8s:io.cilium.k8s.namespace.labels.{key}={value}" for key, value in inherited.items()]
+    labels += [f"k8s:io.cilium.k8s.policy.cluster={cluster}", f"k8s:io.kubernetes.pod.namespace={namespace}"]
+    return tuple(sorted((*labels, f"k8s:io.cilium.k8s.policy.serviceaccount={entry['sa']}")))
 
 
 def known(cluster: str) -> Known:
     endpoints = document()["fixture"]["endpoints"]
-    insiders = [each for each in endpoints if each["type"] in ("pod", "node")]
+    managed = [entry for entry in endpoints if entry["type"] in ("pod", "node")]
     ports = {
-        IPv4Address(each["ip"]): {
-            (name, text.split("/")[0].lower()): int(text.split("/")[1]) for name, text in each["ports"].items()
+        IPv4Address(entry["ip"]): {
+            (name, text.split("/")[0].lower()): int(text.split("/")[1]) for name, text in entry["ports"].items()
         }
-        for each in endpoints
-        if "ports" in each and each["cluster"] == cluster
+        for entry in endpoints
+        if "ports" in entry and entry["cluster"] == cluster
     }
-    return Known({IPv4Address(each["ip"]): labels_of(each, f"{cluster}-n1") for each in insiders}, ports)
+    return Known({IPv4Address(entry["ip"]): labels_of(entry, f"{cluster}-n1") for entry in managed}, ports)
 
 
 @pytest.mark.parametrize(("group", "policies", "flow"), list(vectors()))
-def test_the_lab_enforces_what_the_product_does(group, policies, flow):
+def test_flow_verdict_matches_vector(group, policies, flow):
     source, target = endpoint(flow["src"]), endpoint(flow["dst"])
-    sent = decides(group, policies, source, target, Direction.EGRESS, flow)
-    taken = decides(group, policies, target, source, Direction.INGRESS, flow)
-    assert (sent and taken) is (flow["verdict"] == "allow")
+    egress_allowed = decides(group, policies, source, target, Direction.EGRESS, flow)
+    ingress_allowed = decides(group, policies, target, source, Direction.INGRESS, flow)
+    assert (egress_allowed and ingress_allowed) is (flow["verdict"] == "allow")

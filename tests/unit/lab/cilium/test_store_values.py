@@ -1,4 +1,4 @@
-"""Keys, values and messages of the mesh's stores."""
+"""Test Cluster Mesh kvstore encoding, the remote cache, identities and etcd configuration files."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ from lab.cilium.state import Backend, NodeSource
 from tests.unit.lab.cilium.agent_world import WEST, node
 
 
-def test_a_prefix_ends_where_its_last_letter_does():
+def test_prefix_end_increments_last_byte():
     assert prefix_end("cilium/state/") == b"cilium/state0"
 
 
-def test_a_node_is_written_in_the_words_of_cilium():
+def test_node_uses_cilium_encoding():
     entry = node(WEST, 2, 1, NodeSource.CLUSTERMESH)
     assert keys.node_key(entry) == "cilium/state/nodes/v1/crdb-cilium-westus/crdb-westus-node1"
-    written = json.loads(keys.node_value(entry))
-    assert written["IPv4AllocCIDR"] == {"IP": "10.11.0.0", "Mask": "////AA=="}
+    encoded = json.loads(keys.node_value(entry))
+    assert encoded["IPv4AllocCIDR"] == {"IP": "10.11.0.0", "Mask": "////AA=="}
     assert keys.read_node(keys.node_value(entry)) == entry
 
 
-def test_endpoints_services_and_settings_come_back_as_they_were_written():
+def test_endpoint_service_and_config_round_trip():
     endpoint = keys.StoredEndpoint(IPv4Address("10.11.0.3"), IPv4Address("10.2.1.4"), 131198, "default", "demo")
     assert keys.read_endpoint(keys.endpoint_value(endpoint)) == endpoint
     address = IPv4Address("10.11.0.3")
@@ -42,7 +42,7 @@ def test_endpoints_services_and_settings_come_back_as_they_were_written():
     assert keys.read_config(keys.config_value(config)) == config
 
 
-def test_an_identity_is_its_labels():
+def test_identity_encoding():
     assert keys.identity_value(("k8s:b=2", "k8s:a=1")) == b"k8s:a=1;k8s:b=2;"
     assert keys.read_identity(b"k8s:a=1;k8s:b=2;") == ("k8s:a=1", "k8s:b=2")
 
@@ -51,30 +51,30 @@ def row(key: str, value: bytes) -> KeyValue:
     return KeyValue(key, value, revision=1)
 
 
-def test_a_new_list_takes_the_place_of_what_was_known():
+def test_full_list_replaces_cache():
     first, second = node(WEST, 2, 1, NodeSource.CLUSTERMESH), node(WEST, 2, 2, NodeSource.CLUSTERMESH)
-    known = Knowledge()
-    known.replace(Range((row(keys.node_key(first), keys.node_value(first)),), 1, 1))
-    known.replace(Range((row(keys.node_key(second), keys.node_value(second)),), 2, 1))
-    assert list(known.nodes.values()) == [second]
-    known.take([StoreChange(keys.node_key(second), None)])
-    assert not known.nodes
+    cache = Knowledge()
+    cache.replace(Range((row(keys.node_key(first), keys.node_value(first)),), 1, 1))
+    cache.replace(Range((row(keys.node_key(second), keys.node_value(second)),), 2, 1))
+    assert list(cache.nodes.values()) == [second]
+    cache.take([StoreChange(keys.node_key(second), None)])
+    assert not cache.nodes
 
 
-def test_a_value_that_is_not_understood_costs_only_itself():
-    good = node(WEST, 2, 1, NodeSource.CLUSTERMESH)
-    known = Knowledge()
-    known.take([StoreChange(f"{keys.NODES}/x/y", b"{}"), StoreChange(keys.node_key(good), keys.node_value(good))])
-    assert list(known.nodes.values()) == [good]
+def test_cache_skips_malformed_value():
+    valid = node(WEST, 2, 1, NodeSource.CLUSTERMESH)
+    cache = Knowledge()
+    cache.take([StoreChange(f"{keys.NODES}/x/y", b"{}"), StoreChange(keys.node_key(valid), keys.node_value(valid))])
+    assert list(cache.nodes.values()) == [valid]
 
 
-def test_no_two_clusters_have_the_same_id():
+def test_rejects_duplicate_cluster_id():
     ids = ClusterIds("east", 1)
     ids.accept("west", keys.StoredConfig(2, True))
     ids.accept("west", keys.StoredConfig(2, True))
-    with pytest.raises(RefusedError, match="which is that of east itself"):
+    with pytest.raises(RefusedError, match="cluster id 1 with the local cluster east"):
         ids.accept("north", keys.StoredConfig(1, True))
-    with pytest.raises(RefusedError, match="which is that of west"):
+    with pytest.raises(RefusedError, match="cluster id 2 with west"):
         ids.accept("north", keys.StoredConfig(2, True))
     ids.release("west")
     ids.accept("north", keys.StoredConfig(2, True))
@@ -101,25 +101,25 @@ def test_replicas_share_an_identity():
 
 
 @pytest.mark.parametrize(("settings", "bits"), [({}, 16), ({"max-connected-clusters": "511"}, 15)])
-def test_identities_lie_in_the_range_of_their_cluster(settings, bits):
+def test_identities_embed_cluster_id(settings, bits):
     cluster = ClusterIdentity.of_settings({"cluster-name": "west", "cluster-id": "2", **settings})
     numbers = {cluster.identity(("k8s:app=x",), attempt) for attempt in range(1000)}
     assert len(numbers) == 1000
     assert {number >> bits for number in numbers} == {2}
 
 
-def test_settings_come_back_as_they_were_written():
-    told = EtcdSettings(("https://west.mesh.cilium.io:32380",), PurePosixPath("/a/ca.crt"), None, None)
-    assert read_settings(told.to_yaml()) == told
+def test_etcd_config_round_trip():
+    settings = EtcdSettings(("https://west.mesh.cilium.io:32380",), PurePosixPath("/a/ca.crt"), None, None)
+    assert read_settings(settings.to_yaml()) == settings
 
 
 @pytest.mark.parametrize("text", ["", "endpoints: []\n", "endpoints:\n- west.mesh.cilium.io\n"])
-def test_settings_that_name_no_store_are_an_error(text):
+def test_rejects_config_without_valid_endpoint(text):
     with pytest.raises(SettingsError):
         read_settings(text)
 
 
-def test_a_checksum_makes_the_sum_of_all_words_nothing():
+def test_checksum_verifies_to_zero():
     data = b"\x08\x00\x00\x00\x12\x34\x00\x01"
     summed = data[:2] + checksum(data).to_bytes(2, "big") + data[4:]
     assert checksum(summed) == 0
