@@ -1,6 +1,6 @@
 # Three regions on Azure, one k3s cluster in each, joined by Cilium Cluster Mesh.
-# Copy this file and write down your own design; docs/reference/environment.md explains every key. Delete the sections `database` and
-# `policy` if you have neither. Secrets do not belong here but in the kubeconfig.
+# Copy this file and adapt it to your design; docs/reference/environment.md explains every key. The `database` and
+# `policy` sections are optional. Keep credentials in the kubeconfig, not here.
 
 name: azure-cilium
 profile: azure-cilium
@@ -9,7 +9,7 @@ kubeconfig: ~/.kube/config
 cni:
   kind: cilium-clustermesh
   encapsulation: vxlan
-  services_routed: false     # ClusterIPs mean something in their own cluster only
+  services_routed: false     # ClusterIPs are local to their cluster
 
 regions:
   - name: eastus
@@ -20,7 +20,7 @@ regions:
     service_cidr: 10.43.0.0/16  # k3s' default; the same in every region, which services_routed: false allows
     dns_address: 10.43.0.10
     node_count: 3
-    block_size: 24           # each node's share of the cluster pool
+    block_size: 24           # cluster-pool-ipv4-mask-size
     cluster_id: 1
     cluster_name: crdb-cilium-eastus
 
@@ -48,18 +48,18 @@ regions:
     cluster_id: 3
     cluster_name: crdb-cilium-northeurope
 
-# The network below the mesh. Network security groups are compared with this.
+# The node network. Network security groups are verified against this section.
 underlay:
   cloud: azure
   path_mtu: 1500
-  administrators: [198.51.100.20/32]  # your people and pipelines; nobody else may use SSH and the API
+  administrators: [198.51.100.20/32]  # the only CIDRs that may access SSH and the Kubernetes API
   open_ports: [22, 6443, 30000-32767]  # rules 100, 200 and 300
-  # cloud_facts: azure  # ask Azure about routes, peerings and security groups; docs/guides/cloud-facts.md
+  # cloud_facts: azure  # query Azure for routes, peerings and security groups; docs/guides/cloud-facts.md
 
-# How nodes are reached by SSH. Without it NET-UNDR-012 and NET-UNDR-017 are inconclusive.
+# SSH access to the nodes, for NET-UNDR-012 and NET-UNDR-017.
 # ssh: {user: ubuntu, identity_file: ~/.ssh/mesh, jump: ubuntu@bastion.example.net}
 
-# A host of yours outside every region and without any rights there, to see what the internet sees.
+# An external host that no firewall rule authorizes, from which exposure to the internet is tested.
 # outside: {command: [ssh, probe@vantage.example.net], address: 198.51.100.66}
 
 dns:
@@ -76,14 +76,14 @@ database:
   memory: 8Gi
   storage: 100Gi             # size of each pod's volume
   must_survive: []           # SQL databases that must survive the loss of a region, like [orders]
-  # How to log in. Without it, checks that need a login are not tested. `cockroach cert create-client` makes the files.
+  # Login credentials, from `cockroach cert create-client`. Without them, checks that need a login are not tested.
   # access:
   #   user: root
   #   ca_file: ~/.meshproof/prod/ca.crt
   #   certificate: ~/.meshproof/prod/client.root.crt
   #   key: ~/.meshproof/prod/client.root.key
 
-# What the network policy is for (docs/reference/areas/policy.md). Everything to and from the database that is not listed must be blocked.
+# The intended network policy (docs/reference/areas/policy.md). All other database traffic must be denied.
 policy:
   roles:
     database: app=cockroachdb
@@ -91,8 +91,8 @@ policy:
   allow:
     - {from: database, to: database, ports: [26257, 8080]}
     - {from: client, to: database, ports: [26257, 8080]}
-  region_label: geography    # the label by which database pods say their region
-  # namespace: policy-trials   # for the pods that try what gets through; by default that of the probes
+  region_label: geography    # the label that holds a database pod's region
+  # namespace: policy-trials   # for test pods; defaults to probes.namespace
 
 budgets:
   convergence: 30s
@@ -104,8 +104,8 @@ budgets:
   dns_change: 40s
   clock_offset: 250ms
   stall: 2s
-  rejoin: 10m                # until a region that returned has all its replicas again
-  certificate: 30d           # every certificate must still be valid for this long
+  rejoin: 10m                # until a recovered region is fully replicated
+  certificate: 30d           # minimum remaining validity
 
 bulk_bytes: 100000000        # size of a bulk transfer between two regions
 

@@ -1,4 +1,4 @@
-"""MESH-CP-018: services that several clusters answer for."""
+"""Verify the backends and load balancing of global (Cilium) and federated (Calico) Services (MESH-CP-018)."""
 
 from __future__ import annotations
 
@@ -11,127 +11,124 @@ from analysis.core.verdict import Finding, Verdict, conclude, not_tested
 from analysis.facts import BalanceTrial, Federation, RemoteCluster
 from analysis.facts.findings import gap_findings
 
-NOBODY = "no cluster that is known"
-"""Where backends are that no cluster has, such as pods that are gone."""
+NOBODY = "an unknown cluster"
+"""The owner of backends that belong to no cluster, such as deleted pods."""
 
-UNSERVED = "needs the federated services controller: no cluster fills in the backends of the test Service"
+UNSERVED = "needs the federated services controller: no cluster populates the backends of the test Service"
 
 
 def judge_global_services(plan: Plan, federation: Federation) -> Verdict:
-    """MESH-CP-018: a service that spans clusters has backends of more than one in each, and none is the database's."""
-    expected = "services that span clusters have backends in several of them, and none belongs to the database"
+    """Verify that global Services have backends in several clusters and are not the database's (MESH-CP-018)."""
+    expected = "global Services have backends in several clusters, and none is in a database namespace"
     gaps = gap_findings(federation.gaps, "services")
     if not federation.services and not gaps:
         return not_tested(expected, "needs a global or federated Service", opt_in=True)
     regions = regions_by_mesh_name(plan)
-    database = {(each.name, plan.database.namespace(each.name)) for each in plan.regions} if plan.database else set()
+    database_namespaces = (
+        {(region.name, plan.database.namespace(region.name)) for region in plan.regions} if plan.database else set()
+    )
     views: defaultdict[tuple[str, str], dict[str, list[str]]] = defaultdict(dict)
     violations: list[Finding] = []
     for service in federation.services:
         clusters = sorted(cluster or NOBODY for cluster, backends in service.backends if backends)
         views[service.namespace, service.name][service.region] = clusters
-        if (service.region, service.namespace) in database:
+        if (service.region, service.namespace) in database_namespaces:
             violations.append(
                 Finding(
                     f"service {service.namespace}/{service.name} in {service.region}",
-                    "the database's services to stay inside their cluster",
-                    "it spans clusters",
-                    "a member would be sent to members of other regions under its own region's name",
+                    "only cluster-local Services in the database namespace",
+                    "the Service is global",
+                    "connections to a regional name can reach database nodes of other regions",
                 )
             )
-    for (namespace, name), seen in sorted(views.items()):
+    for (namespace, name), by_region in sorted(views.items()):
         violations += [
             Finding(
-                f"service {namespace}/{name}, as {region} sees it",
+                f"service {namespace}/{name} in {region}",
                 "backends in more than one cluster",
-                f"backends in {listed(named)} only" if named else "none there",
-                "the other clusters have no such service, or do not share it, or were not heard of",
+                f"backends in {listed(named)} only" if named else "no backends",
+                "the remote clusters lack the Service, do not share it, or are disconnected",
             )
-            for region, clusters in sorted(seen.items())
+            for region, clusters in sorted(by_region.items())
             if len(named := [cluster for cluster in clusters if cluster != NOBODY]) < 2
         ]
         violations += [
             Finding(
-                f"service {namespace}/{name}, as {region} sees it",
-                "backends in clusters of the plan",
+                f"service {namespace}/{name} in {region}",
+                "backends in planned clusters only",
                 f"backends in {listed(unknown)}",
             )
-            for region, clusters in sorted(seen.items())
+            for region, clusters in sorted(by_region.items())
             if (unknown := [cluster for cluster in clusters if cluster not in regions])
         ]
     return conclude(
         expected=expected,
         examined=len(federation.services),
-        what="services as a cluster sees them",
+        what="per-cluster views of global Services",
         violations=violations,
         gaps=gaps,
         warnings=[
-            f"{count(len(keeping), 'cluster')} will go on sending connections to a region that is lost: "
-            f"clustermesh-cache-ttl is not set in {listed(keeping)}"
+            f"{count(len(without_ttl), 'cluster')} will keep sending connections to a failed region: "
+            f"clustermesh-cache-ttl is not set in {listed(without_ttl)}"
         ]
-        if (keeping := sorted({service.region for service in federation.services if service.keeps_lost}))
+        if (without_ttl := sorted({service.region for service in federation.services if service.keeps_lost}))
         else (),
     )
 
 
 def judge_balance(plan: Plan, federation: Federation) -> Verdict:
-    """MESH-CP-018: connections to a service that spans clusters reach backends of each of them.
-
-    A cluster counts whose pods answer without the service, and whose store the agent beside the source follows: where
-    one of the two is not so, other requirements say it.
-    """
-    expected = "connections to a service that spans clusters reach backends of each of them"
+    """Verify that connections to a global Service reach backends in every connected cluster (MESH-CP-018)."""
+    expected = "connections to a global Service reach backends in every connected cluster"
     if not are_served(federation):
         return not_tested(expected, UNSERVED)
     violations: list[Finding] = []
     examined = 0
     for trial in federation.balance:
-        linked = followed_clusters(federation.remotes, trial.region, trial.node)
-        wanted = [
+        connected = followed_clusters(federation.remotes, trial.region, trial.node)
+        targets = [
             region
             for region in plan.regions
-            if region.name in trial.direct and (region.name == trial.region or mesh_name(region) in linked)
+            if region.name in trial.direct and (region.name == trial.region or mesh_name(region) in connected)
         ]
-        examined += len(wanted) > 1
-        answered = {name for name, _ in trial.answers}
+        examined += len(targets) > 1
+        reached = {name for name, _ in trial.answers}
         violations += [
             _left_out(trial, region.name, known=mesh_name(region) in trial.known)
-            for region in wanted
-            if region.name not in answered
+            for region in targets
+            if region.name not in reached
         ]
     return conclude(
         expected=expected,
         examined=examined,
-        what="clusters that opened connections to a global service",
+        what="clients of the global test Service",
         violations=violations,
         gaps=gap_findings(federation.gaps, "balance", "remotes")
-        + unseen_regions(plan, (trial.region for trial in federation.balance), "connections to such a service"),
+        + unseen_regions(plan, (trial.region for trial in federation.balance), "connections to a global Service"),
     )
 
 
 def followed_clusters(remotes: Iterable[RemoteCluster], region: str, node: str) -> frozenset[str]:
-    """The clusters whose stores are followed where a node is: by its agent, or by its cluster if agents follow none."""
+    """Return the remote clusters that are ready on the node's agent, or cluster-wide if agents report none."""
     links = [link for link in remotes if link.region == region]
     by_agents = any(link.node for link in links)
     return frozenset(link.remote for link in links if link.ready and link.node == (node if by_agents else None))
 
 
 def are_served(federation: Federation) -> bool:
-    """Whether any cluster fills in services that span them: Calico Enterprise need not be told to."""
+    """Return whether any cluster populates global Services; Calico Enterprise's controller is optional."""
     return any(trial.known for trial in federation.balance) or not federation.balance
 
 
 def _left_out(trial: BalanceTrial, region: str, *, known: bool) -> Finding:
-    """That a cluster whose pods can be reached got none of the connections."""
-    made = sum(number for _, number in trial.answers) + trial.unanswered
-    answers = [f"{number} by {name}" for name, number in trial.answers]
-    lost = [f"{trial.unanswered} by nobody ({trial.detail})"] if trial.unanswered else []
+    total = sum(number for _, number in trial.answers) + trial.unanswered
+    served = [f"{number} reached {name}" for name, number in trial.answers]
+    failed = [f"{trial.unanswered} failed ({trial.detail})"] if trial.unanswered else []
     return Finding(
-        f"a service that spans clusters, from {trial.region}/{trial.node}",
-        f"some connections to be answered by {region}, whose pods answer when they are asked themselves",
-        f"of {count(made, 'connection')}, {listed([*answers, *lost], limit=6)}",
-        "these backends are known there, and connections do not get to them: what is sent on is dropped, or on Cilium "
-        "something else serves the address, such as kube-proxy, which knows its own cluster only"
+        f"global Service from {trial.region}/{trial.node}",
+        f"some connections to reach {region}, whose pods are directly reachable",
+        f"of {count(total, 'connection')}, {listed([*served, *failed], limit=6)}",
+        "the node has these backends, but forwarded packets are dropped or, with Cilium, kube-proxy handles the "
+        "ClusterIP and selects local backends only"
         if known
-        else f"these backends are not known there: {region} does not share services, or not this namespace",
+        else f"the node lacks these backends: {region} does not share the Service or its namespace",
     )

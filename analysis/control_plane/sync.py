@@ -1,4 +1,4 @@
-"""NET-ROUTE and MESH-CP, what agents know: nodes and identities of all clusters, and which nodes they reach."""
+"""Verify the node lists, security identities and health probes of Cilium agents (NET-ROUTE, MESH-CP)."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from analysis.facts import Addressing, Federation, Inventory, KnownNode, Node
 from analysis.facts.findings import gap_findings, name_nodes, node_gap
 from analysis.routing.expected import planned_nodes
 
-_MISNAMED = "a cluster bears another name than the plan gives it, or another cluster's"
-_LEFT = "the node was removed, and the agent was not told"
-_UNREAD = "the agent has not read it from its cluster's store, or the store does not have it"
+_MISNAMED = "a cluster's name differs from the plan or duplicates another cluster's"
+_LEFT = "the agent missed the deletion of the node"
+_UNREAD = "the node is missing from its cluster's kvstore, or the agent has not synchronized"
 
 
 def judge_known_nodes(plan: Plan, inventory: Inventory, addressing: Addressing, federation: Federation) -> Verdict:
-    """NET-ROUTE-019: every agent knows every node of the other clusters: its name, cluster, address and blocks."""
+    """Verify that every agent lists every remote node with its cluster, address and pod CIDRs (NET-ROUTE-019)."""
     regions = regions_by_mesh_name(plan)
     present = {(node.region, node.name): node for node in inventory.nodes}
     blocks: defaultdict[NodeKey, set[IPv4Network]] = defaultdict(set)
@@ -35,43 +35,45 @@ def judge_known_nodes(plan: Plan, inventory: Inventory, addressing: Addressing, 
         key = (agent.region, agent.name)
         if key not in lists:
             continue
-        entries = {(regions[each.cluster].name, each.name): each for each in lists[key] if each.cluster in regions}
+        entries = {(regions[known.cluster].name, known.name): known for known in lists[key] if known.cluster in regions}
         others = [node for node in nodes if node.region != agent.region]
         examined += len(others)
         for node in others:
-            where = qualified((node.region, node.name))
+            target = qualified((node.region, node.name))
             entry = entries.get((node.region, node.name))
             if entry is None:
-                deviations.append((key, (where, "to be known", "it is not in the agent's list", _UNREAD)))
+                deviations.append((key, (target, "listed", "not in the agent's list", _UNREAD)))
                 continue
-            deviations += [(key, (where, *wrong)) for wrong in _wrong(entry, node, blocks[node.region, node.name])]
+            deviations += [
+                (key, (target, *mismatch)) for mismatch in _wrong(entry, node, blocks[node.region, node.name])
+            ]
         for entry in lists[key]:
             name = f"{entry.cluster}/{entry.name}"
             if entry.cluster not in regions:
-                seen = f"there is no such cluster{did_you_mean(entry.cluster, regions)}"
-                deviations.append((key, (name, "nodes of the plan's clusters only", seen, _MISNAMED)))
+                actual = f"unknown cluster{did_you_mean(entry.cluster, regions)}"
+                deviations.append((key, (name, "nodes of planned clusters only", actual, _MISNAMED)))
             elif (regions[entry.cluster].name, entry.name) not in present and not inventory.gaps:
-                seen = "it is in the list, and the cluster has no such node"
-                deviations.append((key, (name, "not to be known any more", seen, _LEFT)))
+                actual = "listed, but the cluster has no such node"
+                deviations.append((key, (name, "not listed", actual, _LEFT)))
     return conclude(
-        expected="every agent knows every node of the other clusters, under its cluster's name, at its present address",
+        expected="every agent lists every remote node with its cluster name, current address and pod CIDRs",
         examined=examined,
-        what="entries for remote nodes",
+        what="remote node entries",
         violations=[
-            Finding(f"agents on {name_nodes(agents, inventory)}: node {where}", expected, observed, cause)
-            for agents, things in together(deviations)
-            for where, expected, observed, cause in things
+            Finding(f"agents on {name_nodes(agents, inventory)}: node {target}", expected, observed, cause)
+            for agents, failures in together(deviations)
+            for target, expected, observed, cause in failures
         ],
         gaps=[
             *gap_findings([*inventory.gaps, *addressing.gaps]),
-            *_silent_agents(nodes, set(lists), "the nodes that the agent knows", federation),
+            *_silent_agents(nodes, set(lists), "the agent's node list", federation),
         ],
         remedy="compare `cilium-dbg node list` on that node with the CiliumNode objects of the other cluster",
     )
 
 
 def judge_tunnel_peers(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
-    """NET-ROUTE-015: the nodes that agents tunnel to and from lie in the other regions' node subnets, all of these."""
+    """Verify that every agent has tunnel peers in each remote node subnet and none outside the plan (NET-ROUTE-015)."""
     regions = regions_by_mesh_name(plan)
     lists = _lists(federation)
     deviations: list[tuple[NodeKey, tuple[str, str, str]]] = []
@@ -86,32 +88,32 @@ def judge_tunnel_peers(plan: Plan, inventory: Inventory, federation: Federation)
         examined += len(remote)
         for other in plan.others(agent.region):
             if not any(entry.address in other.node_cidr for entry in remote):
-                seen = f"no node in {other.node_cidr}, the nodes of {other.name}"
-                cause = "packets from that region are not taken for packets of its pods"
-                deviations.append((key, (seen, "peers in the node subnets of all other regions", cause)))
+                actual = f"no node in {other.node_cidr}, the node subnet of {other.name}"
+                cause = "packets from that region are not recognized as pod traffic"
+                deviations.append((key, (actual, "peers in the node subnets of all other regions", cause)))
         for entry in remote:
             if not any(entry.address in subnet for subnet in subnets):
-                seen = f"{entry.address} ({entry.cluster}/{entry.name})"
-                cause = "a host outside the mesh is taken for a part of it"
-                deviations.append((key, (seen, "peers in the node subnets of the plan only", cause)))
+                actual = f"{entry.address} ({entry.cluster}/{entry.name})"
+                cause = "a host outside the mesh is treated as a node"
+                deviations.append((key, (actual, "peers in planned node subnets only", cause)))
     return conclude(
-        expected="agents tunnel to nodes in the node subnets of the other regions, in all of them and in no other",
+        expected="every agent has tunnel peers in each remote node subnet and none outside the planned subnets",
         examined=examined,
-        what="remote tunnel peers of agents",
+        what="remote tunnel peers",
         violations=[
             Finding(f"agents on {name_nodes(agents, inventory)}", expected, observed, cause)
-            for agents, things in together(deviations)
-            for observed, expected, cause in things
+            for agents, failures in together(deviations)
+            for observed, expected, cause in failures
         ],
         gaps=[
             *gap_findings(inventory.gaps),
-            *_silent_agents(nodes, set(lists), "the nodes that the agent knows", federation),
+            *_silent_agents(nodes, set(lists), "the agent's node list", federation),
         ],
     )
 
 
 def judge_known_identities(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
-    """NET-ROUTE-020: every agent knows all identities of every cluster, under its name and in its numeric range."""
+    """Verify that every agent has all identities of every cluster, in that cluster's numeric range (NET-ROUTE-020)."""
     names = regions_by_mesh_name(plan)
     known: defaultdict[NodeKey, dict[str, int]] = defaultdict(dict)
     deviations: list[tuple[NodeKey, tuple[str, str, str, str | None]]] = []
@@ -119,17 +121,17 @@ def judge_known_identities(plan: Plan, inventory: Inventory, federation: Federat
         key = (item.region, item.node)
         known[key][item.cluster] = item.identities
         if item.cluster not in names:
-            seen = f"{item.identities} identities{did_you_mean(item.cluster, names)}"
-            deviations.append((key, (item.cluster, "no such cluster", seen, _MISNAMED)))
+            actual = f"{item.identities} identities{did_you_mean(item.cluster, names)}"
+            deviations.append((key, (item.cluster, "a planned cluster name", actual, _MISNAMED)))
         elif item.foreign_numbers:
-            wanted = "numbers of the range that belongs to its cluster id"
-            seen = f"{item.foreign_numbers} of {item.identities} lie outside"
+            required = "identities in the numeric range of its cluster id"
+            actual = f"{item.foreign_numbers} of {item.identities} out of range"
             cause = "the cluster's id was changed, or another cluster uses its name"
-            deviations.append((key, (item.cluster, wanted, seen, cause)))
+            deviations.append((key, (item.cluster, required, actual, cause)))
         elif item.missing:
-            seen = f"identity {listed(item.missing)} missing"
+            actual = f"identity {listed(item.missing)} missing"
             cause = "the agent missed an update: policy on that node drops traffic of those workloads"
-            deviations.append((key, (item.cluster, "all identities that the cluster's own agents know", seen, cause)))
+            deviations.append((key, (item.cluster, "all identities that the cluster's own agents list", actual, cause)))
     nodes = planned_nodes(plan, inventory)
     examined = 0
     for node in nodes:
@@ -139,44 +141,44 @@ def judge_known_identities(plan: Plan, inventory: Inventory, federation: Federat
         for name in names:
             examined += 1
             if not known[key].get(name):
-                wrong = (name, "identities of its pods", "none is known", "its store was not read, or holds none")
-                deviations.append((key, wrong))
+                mismatch = (name, "identities of its pods", "no identities", "its kvstore is empty or not synchronized")
+                deviations.append((key, mismatch))
     return conclude(
-        expected=f"every agent knows all identities of the clusters {listed(names, limit=8)}",
+        expected=f"every agent has all identities of the clusters {listed(names, limit=8)}",
         examined=examined,
-        what="clusters known to agents by their identities",
+        what="per-cluster identity lists of agents",
         violations=[
             Finding(f"agents on {name_nodes(agents, inventory)}: {cluster}", expected, observed, cause)
-            for agents, things in together(deviations)
-            for cluster, expected, observed, cause in things
+            for agents, failures in together(deviations)
+            for cluster, expected, observed, cause in failures
         ],
         gaps=[
             *gap_findings(inventory.gaps),
-            *_silent_agents(nodes, set(known), "the identities that the agent knows", federation),
+            *_silent_agents(nodes, set(known), "the agent's identity list", federation),
             *_unconfirmed_shortfalls(federation),
         ],
     )
 
 
 def _unconfirmed_shortfalls(federation: Federation) -> Iterator[Finding]:
-    """Agents that listed fewer identities than another, where no second reading rules out a change in between."""
-    most: defaultdict[str, int] = defaultdict(int)
+    """Yield a gap for each agent with fewer identities than another, unless a second sample rules out churn."""
+    highest: defaultdict[str, int] = defaultdict(int)
     for item in federation.identities:
-        most[item.cluster] = max(most[item.cluster], item.identities)
+        highest[item.cluster] = max(highest[item.cluster], item.identities)
     for item in federation.identities:
-        if item.missing is None and item.identities < most[item.cluster]:
+        if item.missing is None and item.identities < highest[item.cluster]:
             yield Finding(
                 f"agent on {qualified((item.region, item.node))}: {item.cluster}",
-                "as many identities as other agents know",
-                f"{item.identities} of {most[item.cluster]}, in a single reading",
+                "as many identities as other agents list",
+                f"{item.identities} of {highest[item.cluster]}, in a single sample",
             )
 
 
 def judge_node_health(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
-    """MESH-CP-015: every agent's own health probe reaches every node of the mesh."""
-    told: defaultdict[NodeKey, dict[tuple[str, str], tuple[bool | None, str]]] = defaultdict(dict)
+    """Verify that cilium-health on every node reaches every other node (MESH-CP-015)."""
+    results: defaultdict[NodeKey, dict[tuple[str, str], tuple[bool | None, str]]] = defaultdict(dict)
     for item in federation.health:
-        told[item.region, item.node][item.cluster, item.name] = (item.reachable, item.detail)
+        results[item.region, item.node][item.cluster, item.name] = (item.reachable, item.detail)
     names = {region.name: mesh_name(region) for region in plan.regions}
     nodes = planned_nodes(plan, inventory)
     deviations: list[tuple[NodeKey, tuple[str, str]]] = []
@@ -185,39 +187,39 @@ def judge_node_health(plan: Plan, inventory: Inventory, federation: Federation) 
     examined = 0
     for agent in nodes:
         key = (agent.region, agent.name)
-        for node in nodes if key in told else ():
+        for node in nodes if key in results else ():
             if node is agent:
                 continue
             examined += 1
-            reachable, detail = told[key].get((names[node.region], node.name), (None, ""))
-            if reachable is None and (names[node.region], node.name) in told[key]:
+            reachable, detail = results[key].get((names[node.region], node.name), (None, ""))
+            if reachable is None and (names[node.region], node.name) in results[key]:
                 pending.append((key, (node.region, node.name)))
             elif not reachable:
-                thing = (
+                failure = (
                     qualified((node.region, node.name)),
-                    "it does not probe this node" if reachable is None else "not reachable",
+                    "not a probe target" if reachable is None else "not reachable",
                 )
-                deviations.append((key, thing))
-                details.setdefault(thing, detail)
+                deviations.append((key, failure))
+                details.setdefault(failure, detail)
     return conclude(
-        expected=f"the health probe of every agent reaches all {len(nodes)} nodes of the mesh",
+        expected=f"cilium-health reaches all {len(nodes)} nodes from every agent",
         examined=examined,
-        what="health probes between nodes",
+        what="node-to-node health probes",
         violations=[
             Finding(
-                f"{name_nodes(agents, inventory)} -> {where}",
-                "reachable by the agent's own health probe",
-                problem + (f": {details[where, problem]}" if details[where, problem] else ""),
+                f"{name_nodes(agents, inventory)} -> {target}",
+                "reachable by cilium-health",
+                problem + (f": {details[target, problem]}" if details[target, problem] else ""),
                 "the node is down, or the tunnel, ICMP or TCP 4240 to it is blocked"
                 if problem == "not reachable"
-                else "the agent does not know the node: see NET-ROUTE-019",
+                else "the node is missing from the agent's list: see NET-ROUTE-019",
             )
-            for agents, things in together(deviations)
-            for where, problem in things
+            for agents, failures in together(deviations)
+            for target, problem in failures
         ],
         gaps=[
             *gap_findings(inventory.gaps),
-            *_silent_agents(nodes, set(told), "the agent's view of node health", federation),
+            *_silent_agents(nodes, set(results), "the agent's view of node health", federation),
             *(
                 Finding(
                     f"{name_nodes(agents, inventory)} -> {name_nodes(targets, inventory)}",
@@ -232,16 +234,16 @@ def judge_node_health(plan: Plan, inventory: Inventory, federation: Federation) 
 
 
 def _wrong(entry: KnownNode, node: Node, blocks: set[IPv4Network]) -> list[tuple[str, str, str | None]]:
-    """What an agent has wrong about a node that it knows."""
-    found: list[tuple[str, str, str | None]] = []
+    """Return (expected, observed, cause) for each difference between an agent's entry and the node."""
+    mismatches: list[tuple[str, str, str | None]] = []
     if entry.address != node.internal_ip:
-        cause = "the node was replaced or renumbered, and the agent was not told"
-        found.append((f"at {node.internal_ip}", f"at {entry.address or 'no address'}", cause))
+        cause = "the node was replaced or renumbered, and the agent missed the update"
+        mismatches.append((f"at {node.internal_ip}", f"at {entry.address or 'no address'}", cause))
     missing = sorted(blocks - set(entry.pod_cidrs))
     if missing:
-        observed = f"known with {listed(entry.pod_cidrs) or 'no block'}"
-        found.append((f"with its pods' block {listed(missing)}", observed, "packets for its pods go elsewhere"))
-    return found
+        observed = f"listed with {listed(entry.pod_cidrs) or 'no pod CIDR'}"
+        mismatches.append((f"pod CIDR {listed(missing)}", observed, "packets for its pods are misrouted"))
+    return mismatches
 
 
 def _lists(federation: Federation) -> dict[NodeKey, list[KnownNode]]:
@@ -255,5 +257,5 @@ def _is_own(entry: KnownNode, agent: Node, regions: Mapping[str, RegionPlan]) ->
     return entry.cluster in regions and regions[entry.cluster].name == agent.region
 
 
-def _silent_agents(nodes: list[Node], told: set[NodeKey], what: str, federation: Federation) -> list[Finding]:
-    return [node_gap(node, what, federation.gaps) for node in nodes if (node.region, node.name) not in told]
+def _silent_agents(nodes: list[Node], observed: set[NodeKey], what: str, federation: Federation) -> list[Finding]:
+    return [node_gap(node, what, federation.gaps) for node in nodes if (node.region, node.name) not in observed]

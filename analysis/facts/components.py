@@ -1,4 +1,4 @@
-"""What runs the mesh."""
+"""Facts about CNI components and the datapath settings of nodes."""
 
 from __future__ import annotations
 
@@ -10,16 +10,14 @@ from analysis.facts.gap import Gap
 
 @dataclass(frozen=True)
 class Component:
-    """A part of the CNI in one cluster, as its own status or its workload object shows it.
+    """The status of a CNI workload or agent in one cluster.
 
     Attributes:
-        name: "calico-node", "tigerastatus/calico", "cilium", "cilium-operator", "clustermesh-apiserver", or, for an
-            agent that tells its own state, "cilium-agent on NODE".
-        healthy: what it says of itself; None when it says nothing.
-        wanted: replicas that there should be, None where that means nothing.
-        ready: replicas that are ready.
-        version: the version that runs ("v3.24.5", "1.16.5"), "" when it is not told.
-        message: its own words, for evidence.
+        name: such as "calico-node" or "tigerastatus/calico"; "cilium-agent on NODE" for a single agent.
+        healthy: the self-reported health; None if the component reports none.
+        wanted: desired replicas; None if it is not a workload.
+        ready: ready replicas.
+        version: "v3.24.5" or "1.16.5"; empty if unknown.
     """
 
     region: str
@@ -33,16 +31,16 @@ class Component:
 
 @dataclass(frozen=True)
 class Datapath:
-    """How a node says that it forwards, which must be the same in all clusters.
+    """The forwarding settings in effect on a node.
 
     Attributes:
         routing: "tunnel" or "native".
         encapsulation: "vxlan", "geneve", "ipip" or "none".
-        port: the tunnel's UDP port, None without one.
-        vni: the VXLAN identifier where the device has a fixed one.
-        foreign_devices: names of network devices that another CNI has made (flannel.1, cni0, ...).
-        masquerades: None when not told, else whether the node rewrites the source of pods' packets that leave.
-        not_masqueraded: destinations that keep the pod's source address, as the node tells them.
+        port: the tunnel's UDP port, if any.
+        vni: the VNI, if the interface has a fixed one.
+        foreign_devices: interfaces of other CNI plugins, such as flannel.1.
+        masquerades: whether the node applies SNAT to pod egress traffic; None if unknown.
+        not_masqueraded: destination CIDRs that are exempt from SNAT.
     """
 
     region: str
@@ -58,7 +56,7 @@ class Datapath:
 
 @dataclass(frozen=True)
 class Components:
-    """Health, versions and settings of what runs the mesh, in every cluster."""
+    """The health, versions and datapath settings of the CNI in all clusters."""
 
     components: tuple[Component, ...]
     datapaths: tuple[Datapath, ...] = ()

@@ -1,4 +1,7 @@
-"""What the clusters' control planes know of each other."""
+"""Facts about Cilium Cluster Mesh and Calico federation: connections, access control and synchronized state.
+
+A cluster's datastore is what remote clusters read: the clustermesh etcd (Cilium) or the API server (Calico).
+"""
 
 from __future__ import annotations
 
@@ -12,24 +15,17 @@ from analysis.facts.reachability import ProbeOutcome
 
 @dataclass(frozen=True)
 class RemoteCluster:
-    """A connection from one cluster (or one of its nodes' agents) to the store of another cluster.
-
-    The store is the clustermesh etcd (Cilium) or the remote API server (Calico federation).
+    """A connection from `region` to the datastore of another cluster. Values that are not reported are None.
 
     Attributes:
-        region: who looks.
-        node: whose agent looks; None where the cluster as a whole has one connection.
-        remote: the name that the other cluster is configured under.
-        connected: there is a connection now.
-        ready: connected, and the remote cluster's own settings are known where they must be.
-        synced: everything that the store holds has arrived once; None when not told.
-        nodes: nodes of the remote cluster that are known through it, None when not told.
-        endpoints: endpoints likewise.
-        identities: identities likewise.
-        cluster_id: what the remote cluster says its id is.
-        failures: how often the connection was lost.
-        message: the agent's own words, for evidence.
-        cached: the connection is to a copy in the own cluster's store, kept by the connection that has no node.
+        node: the agent's node; None for a cluster-wide connection (Typha, KVStoreMesh).
+        remote: the configured name of the remote cluster.
+        ready: connected, and the remote cluster's configuration was retrieved if required.
+        synced: the initial synchronization is complete.
+        nodes: the number of nodes received; `endpoints` and `identities` likewise.
+        cluster_id: the id that the remote cluster advertises.
+        failures: the number of connection failures.
+        cached: the agent reads the local KVStoreMesh cache, which the cluster-wide connection fills.
     """
 
     region: str
@@ -49,16 +45,14 @@ class RemoteCluster:
 
 @dataclass(frozen=True)
 class RemoteSetting:
-    """How a cluster is told to reach the store of another: where, under which name, with which files.
+    """The endpoint and credentials that `region` has configured for a remote datastore.
 
     Attributes:
-        remote: the name that the other cluster is configured under.
-        host: host name of the endpoint ("crdb-cilium-westus.mesh.cilium.io"), or an address.
-        port: TCP port.
-        addresses: what the host name stands for on the nodes (hostAliases); the host itself when it is an address.
-        credentials: names of the credentials that are there and are not empty ("ca", "certificate", "key", "token");
-            None when nothing tells.
-        trusted: SHA-256 fingerprints (hex) of the authorities that the store's certificate is checked against.
+        remote: the configured name of the remote cluster.
+        host: a host name ("crdb-cilium-westus.mesh.cilium.io") or an IP address.
+        addresses: the addresses of `host`, usually from hostAliases.
+        credentials: those of "ca", "certificate", "key" and "token" that are present and not empty; None if unknown.
+        trusted: SHA-256 fingerprints (hex) of the trusted CAs.
     """
 
     region: str
@@ -72,17 +66,15 @@ class RemoteSetting:
 
 @dataclass(frozen=True)
 class StoreCertificate:
-    """The certificate that a cluster's store shows to those who connect from another cluster.
+    """The server certificate that the datastore of `region` presented to a client in `seen_from`.
 
     Attributes:
-        region: whose store.
-        seen_from: the region that it was seen from.
-        host: the name that it was asked under.
-        names: DNS names and addresses that it is valid for.
-        verified: it was verified by the authorities that `seen_from` trusts and for `host`; None when not tried.
-        problem: why the verification failed, in the library's words.
-        issuer: subject of its issuer (RFC 4514).
-        not_after: its end, RFC 3339.
+        host: the server name that the client used.
+        names: the DNS and IP SANs.
+        verified: valid for `host` under the CAs that `seen_from` trusts; None if verification was not possible.
+        problem: the verification or connection error.
+        issuer: the issuer's distinguished name (RFC 4514).
+        not_after: the expiry time (RFC 3339).
     """
 
     region: str
@@ -96,23 +88,23 @@ class StoreCertificate:
 
 
 class Credential(str, Enum):
-    """As whom an access to a store was tried."""
+    """The credential used in an attempt to access a datastore."""
 
     REMOTE = "remote"
-    """As the other cluster, with what it was given for this."""
+    """The remote cluster's configured credential."""
 
     NONE = "none"
-    """Without any credential, over TLS."""
+    """TLS without a client certificate."""
 
     FOREIGN = "foreign"
-    """With a client certificate (or token) that an unknown authority has issued."""
+    """A client certificate or token from an untrusted issuer."""
 
     PLAIN = "plain"
     """Without TLS."""
 
 
 class Access(str, Enum):
-    """What was tried at a store."""
+    """The operation attempted on a datastore."""
 
     READ = "read"
     WRITE = "write"
@@ -121,16 +113,13 @@ class Access(str, Enum):
 
 @dataclass(frozen=True)
 class AccessTrial:
-    """One attempt to use a cluster's store, and whether it was let in.
+    """An attempt to access the datastore of `region` from the region `tried_from`.
 
-    A write is tried so that nothing changes where it is let through (a key of one's own, removed again; a dry run, an
-    access review).
+    Writes leave no change: they use a temporary key, a dry run or a SubjectAccessReview.
 
     Attributes:
-        region: whose store.
-        tried_from: the region it was tried from.
-        allowed: True when it was let through, False when the store refused it, None when the store could not be asked.
-        detail: what the store said.
+        allowed: None if the attempt failed for a reason other than a denial.
+        detail: the response or error.
     """
 
     region: str
@@ -143,7 +132,7 @@ class AccessTrial:
 
 @dataclass(frozen=True)
 class StoreKnock:
-    """A TCP connection from a node to the store of another cluster, at an address it is configured with."""
+    """A TCP connect probe from a node to a configured address of a remote datastore."""
 
     region: str
     node: str
@@ -156,7 +145,7 @@ class StoreKnock:
 
 @dataclass(frozen=True)
 class StoreContent:
-    """How many entries of a cluster's store belong to which cluster. `cached` ones are declared copies of others'."""
+    """The number of entries of one kind and owning cluster in a datastore. `cached` marks KVStoreMesh copies."""
 
     region: str
     owner: str
@@ -167,16 +156,7 @@ class StoreContent:
 
 @dataclass(frozen=True)
 class KnownNode:
-    """A node that a node's agent knows of, in its own cluster or another.
-
-    Attributes:
-        region: whose agent.
-        node: the node that the agent runs on.
-        cluster: name of the cluster that the known node is said to be in.
-        name: the known node.
-        address: where its agent sends packets for it.
-        pod_cidrs: the blocks it is said to own.
-    """
+    """An entry in the node list of the Cilium agent on `region`/`node`. The other fields describe the listed node."""
 
     region: str
     node: str
@@ -188,11 +168,12 @@ class KnownNode:
 
 @dataclass(frozen=True)
 class KnownIdentity:
-    """How many identities of a cluster a node's agent knows; `foreign_numbers` of them lie outside its id's range.
+    """The number of a cluster's security identities that the agent on `region`/`node` lists.
 
     Attributes:
-        missing: identities of that cluster which the agent lacked for the whole convergence budget; None if the lists
-            could not be compared.
+        foreign_numbers: how many are outside the numeric range of the cluster's id.
+        missing: identities that the agent lacked throughout the convergence budget; None if the lists could not be
+            compared.
     """
 
     region: str
@@ -205,7 +186,7 @@ class KnownIdentity:
 
 @dataclass(frozen=True)
 class NodeHealth:
-    """Whether a node's agent reaches another node, by its own health probe; None if it has not probed yet."""
+    """A cilium-health result from `region`/`node` to `cluster`/`name`. `reachable` is None while it is pending."""
 
     region: str
     node: str
@@ -217,12 +198,12 @@ class NodeHealth:
 
 @dataclass(frozen=True)
 class GlobalService:
-    """A Service that several clusters answer for, and its backends as one cluster's agents see them.
+    """A global (Cilium) or federated (Calico) Service as observed in one cluster.
 
     Attributes:
-        backends: how many are in each cluster; "" stands for those that are in none.
-        shared: its own backends are there for the other clusters.
-        keeps_lost: the backends of a cluster that is lost stay for good, and go on getting connections.
+        backends: (cluster name, backend count); the name is empty for backends that belong to no cluster.
+        shared: local backends are exported to remote clusters.
+        keeps_lost: backends of a disconnected cluster never expire and keep receiving connections.
     """
 
     region: str
@@ -235,16 +216,14 @@ class GlobalService:
 
 @dataclass(frozen=True)
 class BalanceTrial:
-    """Connections from a pod to a service of ours that spans the clusters, with probe pods behind it in each.
+    """The results of connections from a pod on `region`/`node` to the global test Service.
 
     Attributes:
-        region: where the pod is.
-        node: its node.
-        known: names of the clusters that have backends by the list of that node's agent.
-        direct: regions of which a pod that is behind the service answered when it was asked without it.
-        answers: regions with the number of connections that were answered from there.
-        unanswered: how many were answered by nobody.
-        detail: what became of the first of those.
+        known: the clusters for which the node has backends.
+        direct: the regions in which a backend was reachable at its pod IP (the control).
+        answers: (region, number of connections that it served).
+        unanswered: the number of failed connections.
+        detail: the error of the first failed connection.
     """
 
     region: str
@@ -258,7 +237,7 @@ class BalanceTrial:
 
 @dataclass(frozen=True)
 class Federation:
-    """What the clusters' control planes know of each other, and how they may get at it."""
+    """The state of Cluster Mesh or Calico federation in all clusters."""
 
     remotes: tuple[RemoteCluster, ...] = ()
     settings: tuple[RemoteSetting, ...] = ()

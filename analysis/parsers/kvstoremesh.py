@@ -1,7 +1,4 @@
-"""What KVStoreMesh says of the stores that it reads: the report of `kvstoremesh-dbg troubleshoot`.
-
-It is read by the words in it, which are those of `cilium-dbg troubleshoot clustermesh` too (1.16 and later).
-"""
+"""Parse `kvstoremesh-dbg troubleshoot` and `cilium-dbg troubleshoot clustermesh` (Cilium 1.16 and later)."""
 
 from __future__ import annotations
 
@@ -15,14 +12,14 @@ from analysis.parsers.cilium import CiliumParseError
 
 @dataclass(frozen=True)
 class StoreReport:
-    """How another cluster's store is reached.
+    """The etcd client configuration for one remote cluster.
 
     Attributes:
-        remote: the name that the other cluster is configured under.
-        endpoints: the store's URLs, each with some addresses that its host name was resolved to.
-        authorities: serial numbers of the certificates that the store's is checked against.
-        certificates: serial numbers of the own certificates, whose keys were there.
-        problem: why the settings could not be used, "" when they could.
+        remote: the configured name of the remote cluster.
+        endpoints: (URL, resolved addresses); the command truncates long address lists.
+        authorities: serial numbers of the trusted CA certificates.
+        certificates: serial numbers of the client certificates that have a key.
+        problem: the error if the configuration is unusable.
     """
 
     remote: str
@@ -38,27 +35,27 @@ _SERIAL = re.compile(r"Serial number:\s+([0-9a-f:]+)")
 _UNUSABLE = re.compile(r"(Cannot parse etcd configuration|Configuration not found|No available endpoints)(.*)")
 
 
-def parse_report(told: str) -> tuple[StoreReport, ...]:
-    """What is told of each cluster that there are settings for.
+def parse_report(output: str) -> tuple[StoreReport, ...]:
+    """Return one report per configured cluster.
 
     Raises:
-        CiliumParseError: it is no such report, or has fewer sections than it announces.
+        CiliumParseError: the output is unrecognized or truncated.
     """
-    head, *parts = _HEADING.split(told)
+    head, *parts = _HEADING.split(output)
     announced = re.search(r"(\d+) (?:remote )?cluster configurations", head)
     if announced is None or int(announced[1]) > len(parts[::2]):
-        raise CiliumParseError(f"troubleshoot: not understood: {told[:120]!r}")
+        raise CiliumParseError(f"troubleshoot: unrecognized output: {output[:120]!r}")
     return tuple(_store(remote, text) for remote, text in zip(parts[::2], parts[1::2], strict=True))
 
 
 def _store(remote: str, text: str) -> StoreReport:
-    trusted, _, own = text.partition("TLS client certificates")
+    trusted, _, client = text.partition("TLS client certificates")
     unusable = _UNUSABLE.search(text)
     return StoreReport(
         remote,
         tuple((url, _addresses(resolved)) for url, resolved in _ENDPOINT.findall(text)),
         _serials(trusted),
-        _serials(own),
+        _serials(client),
         "".join(unusable.groups()) if unusable else "",
     )
 
@@ -68,5 +65,5 @@ def _serials(text: str) -> frozenset[int]:
 
 
 def _addresses(resolved: str) -> tuple[IPv4Address, ...]:
-    """The IPv4 addresses of "10.2.1.4, fd00::4, 10.2.1.5, ..."."""
+    """Parse the IPv4 addresses in "10.2.1.4, fd00::4, 10.2.1.5, ..."."""
     return tuple(address for text in resolved.split(", ") if (address := read_address(text.strip())) is not None)

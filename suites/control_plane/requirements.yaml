@@ -5,59 +5,136 @@ depends_on: [NET-UNDR-006, MESH-CP-002]
 
 requirements:
   MESH-CP-001:
-    title: The mesh's components report themselves healthy in every cluster.
+    title: The CNI components are healthy in every cluster.
     severity: critical
     cni: [calico, cilium]
+    method:
+      observation: >-
+        Reads the CNI's DaemonSets and Deployments, Calico's TigeraStatus objects and `cilium-dbg status` of every
+        Cilium agent.
+      met: >-
+        Every workload has all desired replicas ready, every TigeraStatus is Available and neither Progressing nor
+        Degraded, and every Cilium agent reports Ok or Disabled.
+      violated: >-
+        A component is unhealthy, is scaled to zero or has unready replicas; a Cilium workload is missing; or a cluster
+        lacks a component that most clusters have.
+      inconclusive: A cluster, node or agent could not be read, or a component reports no status.
+    remedy: Inspect the events and logs of the reported component. Restore its replicas, or install it if it is missing.
     layer: control
     symptom_of: [session-loss]
     causes: [session-loss]
 
   MESH-CP-002:
-    title: Every cluster is connected to every other, both ways.
+    title: Every cluster is connected to the datastore of every other cluster.
     severity: blocker
     needs: [federation]
+    method:
+      observation: >-
+        Reads the state of remote cluster connections from every Cilium agent and KVStoreMesh replica, or from the logs
+        of all Typha pods. The datastore is the Cluster Mesh kvstore with Cilium and the API server with Calico.
+      met: For every ordered pair of clusters, at least one connection exists and all are up.
+      violated: A connection is down, or a cluster has none to a planned cluster.
+      inconclusive: A status could not be read, or Typha's log no longer mentions a connection.
+    remedy: >-
+      Check `regions[].cluster_name` in the environment file. If the file is correct, verify that the remote datastore
+      is running, its port is reachable (MESH-CP-012) and its certificate is trusted (MESH-CP-006).
     layer: session
     symptom_of: [session-loss]
     causes: [session-loss]
 
   MESH-CP-003:
-    title: Every cluster's store holds its own state, and that of other clusters only as cached copies.
+    title: Every cluster's datastore holds its own state, and that of other clusters only as cached copies.
     severity: critical
     needs: [federation]
+    method:
+      observation: >-
+        Counts entries by owning cluster: kvstore keys as read by a remote Cilium agent, or Calico's nodes and IPAM
+        blocks. KVStoreMesh cache entries are ignored.
+      met: Every datastore has entries of its own cluster and of no other.
+      violated: A datastore has entries of another cluster, or none of its own.
+      inconclusive: A datastore could not be read or returned no entries at all.
+    remedy: >-
+      Check `regions[].cluster_name`, `regions[].cluster_id` and `regions[].node_cidr` in the environment file. If the
+      file is correct, give each cluster its own datastore, name and id, then delete the foreign entries.
     layer: rib
     symptom_of: [session-loss]
     causes: [route-loss]
 
   MESH-CP-004:
-    title: A remote cluster may read a store and never write it.
+    title: Remote clusters have read-only access to every datastore.
     severity: critical
     needs: [federation]
+    method:
+      observation: >-
+        With Cilium, one agent per region reads a key from each remote kvstore and tries to write a random key, which it
+        deletes on success. With Calico, Typha's connection state and SubjectAccessReviews for the ServiceAccount
+        `tigera-federation-remote-cluster` are used; writes are sampled for nodes, pods, Secrets, IPPools, BGPPeers and
+        GlobalNetworkPolicies.
+      met: For every ordered pair of clusters, reading is allowed and writing is denied.
+      violated: A read is denied or a write is allowed.
+      inconclusive: An attempt was not made, or failed for a reason other than a denial.
+    remedy: >-
+      Bind the remote etcd user or the federation ServiceAccount to a read-only role. Replace any administrator
+      credentials that were given to remote clusters.
     layer: control
     affects_service: false
     # Wrong authentication or authorization settings can also lock out remote clusters.
     explains: [MESH-CP-002]
 
   MESH-CP-005:
-    title: The store rejects plaintext, anonymous clients and credentials of an unknown issuer.
+    title: Every datastore rejects plaintext, anonymous clients and certificates from an untrusted CA.
     severity: critical
     needs: [federation]
+    method:
+      observation: >-
+        A probe pod in every other region connects to each datastore in plaintext, without a client certificate and with
+        a self-signed one. Access with valid credentials from the same region is the control.
+      met: No attempt is accepted, and each kind is rejected from at least one region whose control passed.
+      violated: An unauthorized client is accepted.
+      inconclusive: A probe failed to run, or one kind of attempt has no rejection with a passing control.
+    remedy: >-
+      With Cilium, require mTLS by running etcd with `--client-cert-auth` and `--trusted-ca-file`. With Calico, remove
+      write permissions from `system:anonymous` and `system:unauthenticated`, and check the API server's client CA.
     layer: control
     affects_service: false
     # Wrong authentication or authorization settings can also lock out remote clusters.
     explains: [NET-ROUTE-006, MESH-CP-002]
 
   MESH-CP-006:
-    title: The store's server certificate is valid for the name that the mesh uses.
+    title: Every datastore's server certificate is trusted and valid for the name that remote clusters use.
     severity: critical
     needs: [federation]
+    method:
+      observation: >-
+        Fetches each datastore's certificate chain from every other region. With Cilium, it is verified against the
+        connecting cluster's CAs and configured host name. With Calico, it is verified against the CA in the kubeconfig
+        and a control plane node's address, and Typha's log is checked for certificate errors.
+      met: Verification succeeds for every ordered pair of clusters.
+      violated: A certificate is outside its validity period, lacks the SAN or is from an untrusted CA.
+      inconclusive: No certificate was received, or the trusted CAs could not be read.
+    remedy: >-
+      Check `regions[].cluster_name` in the environment file. If the file is correct, reissue the server certificate
+      from a CA that the remote clusters trust, with the configured host name as a SAN.
     layer: control
     causes: [session-loss]
 
   MESH-CP-007:
-    title: All clusters trust one authority, or each other's.
+    title: All clusters trust a common CA or each other's CAs.
     severity: critical
     cni: [cilium]
     needs: [federation]
+    method:
+      observation: >-
+        Compares the SHA-256 fingerprints of the CA certificates in all remote cluster configurations, and uses the
+        verification results of MESH-CP-006.
+      met: All configurations contain a common CA, or each one verifies the certificate of its remote kvstore.
+      violated: >-
+        A configuration lacks the most widely trusted CA and did not verify the certificate of its remote kvstore.
+      inconclusive: >-
+        CA certificates could not be read, or there is no common CA and trust is not proven in every direction.
+    remedy: >-
+      Install all clusters with the same `cilium-ca` Secret, or add each cluster's CA certificate to the CA bundles of
+      the others.
     layer: control
     causes: [session-loss]
 
@@ -65,6 +142,16 @@ requirements:
     title: Every cluster has an endpoint configured for each other cluster, and for no unplanned one.
     severity: critical
     needs: [federation]
+    method:
+      observation: >-
+        Reads the remote cluster configurations of Cilium agents and KVStoreMesh, or the names of Calico's
+        RemoteClusterConfigurations. An entry for the cluster itself, which some installers write, is ignored.
+      met: Every cluster has a host and port for exactly the other planned clusters.
+      violated: A planned cluster is missing or has no endpoint, or an unplanned cluster is configured.
+      inconclusive: A cluster's configurations could not be read.
+    remedy: >-
+      Check `regions[].cluster_name` in the environment file. If the file is correct, correct the Helm value
+      `clustermesh.config.clusters` or the RemoteClusterConfigurations.
     layer: control
     causes: [session-loss]
 
@@ -72,6 +159,17 @@ requirements:
     title: Every configured remote cluster has a CA certificate, and a client key pair or a token.
     severity: critical
     needs: [federation]
+    method:
+      observation: >-
+        With Cilium, checks that the files named in each etcd client configuration exist and are not empty, or reads the
+        report of `kvstoremesh-dbg troubleshoot`. With Calico, checks Typha's log for an unusable access Secret. Private
+        keys and tokens are not retrieved.
+      met: Every configuration for a planned remote cluster has a CA certificate and client credentials.
+      violated: The CA certificate is missing, or there is neither a token nor both a certificate and a key.
+      inconclusive: A cluster has no readable configuration, or Typha's log does not mention the connection.
+    remedy: >-
+      Restore the missing credentials in the Cluster Mesh Secrets or in the access Secret of the
+      RemoteClusterConfiguration.
     layer: control
     causes: [session-loss]
 
@@ -80,43 +178,110 @@ requirements:
     severity: critical
     cni: [calico, cilium]
     needs: [control-plane, disruption]
+    method:
+      observation: >-
+        Scales Typha or clustermesh-apiserver in the last region to zero. For 3 s, probes one pod of each region from
+        the other regions, then restores the Deployment. With Cilium, a second outage samples the agents' connections
+        between the remaining clusters.
+      met: The pods stay reachable and, with Cilium, the remaining clusters stay connected.
+      violated: A pod becomes unreachable, or an agent loses its connection to a remaining cluster.
+      inconclusive: The baseline before the outage failed, the Deployment could not be scaled, or samples are missing.
+    remedy: >-
+      Find what removes routes, ipcache entries or policy state when a remote control plane disconnects. Nodes must keep
+      their last known state during the outage.
     layer: service
     symptom_of: [pod-traffic-loss]
 
   MESH-CP-011:
-    title: Once a failed control plane is back, changes in its cluster spread again within the convergence time.
+    title: After a mesh control plane recovers, changes made during its outage propagate within the convergence budget.
     severity: critical
     cni: [calico, cilium]
     needs: [control-plane, disruption]
+    method:
+      observation: >-
+        Scales Typha or clustermesh-apiserver in the last region to zero, creates a pod there and restores the
+        Deployment. Observers in the other regions then probe the pod (Calico) or look it up in the ipcache (Cilium).
+      met: Every observer reaches or lists the pod within `budgets.convergence` of the recovery.
+      violated: An observer does so late or never.
+      inconclusive: >-
+        The baseline failed, the Deployment could not be scaled, samples are missing, or three new pods in a row
+        received an IP that was still in a remote ipcache.
+    remedy: >-
+      Check `budgets.convergence` in the environment file. If the file is correct, check the logs of the recovered
+      control plane and the remote agents for failed reconnection or resynchronization.
     layer: service
     symptom_of: [slow-convergence, pod-traffic-loss]
 
   MESH-CP-012:
-    title: Every node can open the mesh endpoint of every other cluster at its configured address.
+    title: Every node can connect to the datastore of every other cluster at its configured addresses.
     severity: critical
     needs: [federation]
+    method:
+      observation: >-
+        Opens a TCP connection, with a 3 s timeout, from every node's host network to each address of each remote
+        datastore. With Calico, these are assumed to be the control plane nodes on port 6443.
+      met: All connections succeed.
+      violated: A connection is refused, prohibited or times out.
+      inconclusive: A node has no host-network probe pod, a datastore has no known address, or a probe failed to run.
+    remedy: >-
+      Allow the datastore's port from the remote node CIDRs in security groups and host firewalls. If connections are
+      refused, verify that the datastore is running and that the configured port is current.
     layer: control
     symptom_of: [session-loss]
     causes: [session-loss]
 
   MESH-CP-013:
-    title: The mesh's store and Kubernetes' own do not fight over one port of a node.
+    title: The Cluster Mesh kvstore does not use the ports of Kubernetes' etcd on any etcd node.
     severity: critical
     cni: [cilium]
+    method:
+      observation: >-
+        Compares the host ports of pods and the configured kvstore endpoints with TCP 2379 and 2380 on nodes labeled
+        `node-role.kubernetes.io/etcd`. Applies only to k3s with embedded etcd (`embedded_etcd`).
+      met: No pod other than etcd and no kvstore endpoint uses these ports on an etcd node.
+      violated: A pod other than etcd has such a host port, or a kvstore endpoint points to one.
+      inconclusive: Nodes, pods or configurations could not be read, or no node has the label.
+    remedy: >-
+      Expose clustermesh-apiserver with a NodePort Service instead of k3s' ServiceLB, and update the port in the remote
+      clusters.
     layer: control
     causes: [session-loss]
 
   MESH-CP-014:
-    title: All clusters forward in the same way and run compatible versions.
+    title: All nodes use the same datapath settings, and CNI versions differ by at most one minor version.
     severity: normal
     cni: [calico, cilium]
+    method:
+      observation: >-
+        Compares the routing mode, encapsulation, tunnel port and VNI of all nodes, and the versions of each CNI
+        component across clusters.
+      met: >-
+        The settings are identical, and each component has one major version and a skew of at most one minor version.
+        Any version difference produces a remark.
+      violated: A node's settings differ from the most common ones, or the version skew is larger.
+      inconclusive: >-
+        A node's settings or a cluster's versions are unknown, or differing image tags are not version numbers.
+    remedy: >-
+      Configure the same routing mode and tunnel settings in all clusters and restart the agents. Complete any partial
+      upgrade.
     layer: encapsulation
     causes: [pod-traffic-loss]
 
   MESH-CP-015:
-    title: All of the mesh's own health probes succeed, or all of its BGP sessions are established.
+    title: All cilium-health probes succeed, or all of Calico's BGP sessions are established.
     severity: critical
     cni: [calico, cilium]
+    method:
+      observation: >-
+        Reads `cilium-health status` from every Cilium agent, or the BGP sessions from BIRD on every Calico node.
+      met: >-
+        Every agent reaches all other nodes and their health endpoints by ICMP and HTTP, or every session is
+        Established.
+      violated: An agent fails to reach or does not probe a node, or a session is not Established.
+      inconclusive: A node could not be queried or reports no sessions, or a health probe is still pending.
+    remedy: >-
+      Check the CNI agent on the peer node, then the path to it, which must allow TCP 179 for Calico, or ICMP, TCP 4240
+      and the tunnel port for Cilium.
     layer: policy  # end-to-end probes, like NET-POD
     symptom_of: [pod-traffic-loss]
 
@@ -125,25 +290,74 @@ requirements:
     severity: critical
     cni: [calico]
     needs: [bgp]
+    method:
+      observation: Compares the BGP sessions in BIRD on every node with the BGPPeers and the node-to-node mesh setting.
+      met: A BGPPeer or the node-to-node mesh accounts for every session. BGPPeers without a password produce a remark.
+      violated: A node has a session, in any state, with an undeclared peer.
+      inconclusive: The nodes, the BGP configuration or a node's sessions could not be read.
+    remedy: >-
+      Declare the peer with a BGPPeer if it is intended. Otherwise remove the session from BIRD's configuration and find
+      out how it was added.
     layer: session
     affects_service: false
     explains: [NET-ROUTE-016, MESH-CP-015]
 
   MESH-CP-017:
-    title: No node has pods, devices or settings of another known network plug-in.
+    title: No node has pods, interfaces or settings of another known CNI plugin.
     severity: critical
+    method:
+      observation: >-
+        Matches interface names and host-network pod names against known CNI plugins, and reads the Flannel and k3s
+        annotations of nodes. With native routing, only pods of overlay plugins count.
+      met: >-
+        No other plugin is found, and every k3s server runs with `--flannel-backend=none` and
+        `--disable-network-policy`.
+      violated: A node has an interface, pod or annotation of another plugin, or a k3s server lacks one of the flags.
+      inconclusive: The nodes, the pods or a node's interfaces could not be read.
+    remedy: >-
+      Check `cni.kind` in the environment file. If the file is correct, remove the other plugin, its interfaces and its
+      files in `/etc/cni/net.d`, then restart the pods on the affected nodes.
     layer: control
     causes: [route-loss, NET-MTU-011]
 
   MESH-CP-018:
-    title: Services that span clusters balance over the connected ones, and none is in a database namespace.
+    title: Global Services balance across the connected clusters, and none is in a database namespace.
     severity: normal
     needs: [federation]
+    method:
+      observation: >-
+        Lists the backends of existing global (Cilium) or federated (Calico) Services. Creates a temporary one backed by
+        probe pods and connects to it from every region, ignoring clusters that are disconnected or not directly
+        reachable. Finally deletes one region's only backend.
+      met: >-
+        Existing Services have backends in at least two clusters, all of them planned, and are outside the database
+        namespaces. Connections reach every cluster. Remote clusters remove the deleted backend within
+        `budgets.convergence`.
+      violated: >-
+        An existing Service fails these conditions, a cluster receives no connections, or the deleted backend stays in
+        use too long.
+      inconclusive: >-
+        Services or backends could not be read, the test Service could not be created, or no remote cluster is connected
+        and reachable.
+    remedy: >-
+      Create and share the Service under the same name and namespace in every cluster. With Cilium, verify that Cilium
+      rather than kube-proxy handles ClusterIPs. Remove the global or federation annotation from Services in database
+      namespaces.
     layer: service
     symptom_of: [slow-convergence, pod-traffic-loss]
 
   MESH-CP-019:
-    title: All servers of a cluster are members of its store, with a majority to spare.
+    title: All k3s servers are voting etcd members, and quorum survives the loss of one.
     severity: critical
     cni: [cilium]
+    method:
+      observation: >-
+        Reads the role labels and the `EtcdIsVoter` and `Ready` conditions of the nodes. Applies only to k3s with
+        embedded etcd (`embedded_etcd`).
+      met: Every server is a voter, and more voters are Ready than quorum requires.
+      violated: A cluster has no server, a server is not a voter, or the loss of one more member would leave no quorum.
+      inconclusive: The nodes could not be read, or a server has no conditions.
+    remedy: >-
+      Check `embedded_etcd` in the environment file. If the file is correct, run at least three servers per cluster,
+      join them to the first with `--server`, and repair those that are not Ready.
     layer: control

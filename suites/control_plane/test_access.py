@@ -1,4 +1,4 @@
-"""Mesh control plane: who may use a store, and by what they know each other."""
+"""Mesh control plane: datastore authentication, authorization and certificates."""
 
 import pytest
 
@@ -12,12 +12,12 @@ from analysis.control_plane.datastore import (
 
 
 @pytest.mark.requirement("MESH-CP-004")
-def test_remote_clusters_only_read(plan, facts, require):
+def test_remote_access_is_read_only(plan, facts, require):
     require(judge_remote_access(plan, facts.federation))
 
 
 @pytest.mark.requirement("MESH-CP-005")
-def test_stores_refuse_strangers(plan, facts, require):
+def test_datastores_reject_unauthorized_clients(plan, facts, require):
     require(judge_stores_closed(plan, facts.federation))
 
 
@@ -27,10 +27,10 @@ def test_certificates_verify(plan, facts, require):
 
 
 @pytest.mark.requirement("MESH-CP-007")
-def test_clusters_trust_one_authority(plan, facts, require):
+def test_clusters_trust_remote_cas(plan, facts, require):
     require(judge_common_authority(plan, facts.federation))
 
 
 @pytest.mark.requirement("MESH-CP-009")
-def test_credentials_are_there(plan, facts, require):
+def test_credentials_are_present(plan, facts, require):
     require(judge_credentials(plan, facts.federation))

@@ -1,4 +1,4 @@
-"""Mesh control plane: what runs it."""
+"""Mesh control plane: CNI component health, datapath settings and conflicting plugins."""
 
 import pytest
 
@@ -11,10 +11,10 @@ def test_components_are_healthy(plan, facts, require):
 
 
 @pytest.mark.requirement("MESH-CP-014")
-def test_clusters_forward_alike(plan, facts, require):
+def test_datapaths_match(plan, facts, require):
     require(judge_same_datapath(plan, facts.inventory, facts.components))
 
 
 @pytest.mark.requirement("MESH-CP-017")
-def test_no_second_plugin_interferes(plan, facts, require):
+def test_no_other_cni_plugin(plan, facts, require):
     require(judge_single_plugin(plan, facts.inventory, facts.components))

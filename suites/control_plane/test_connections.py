@@ -1,4 +1,4 @@
-"""Mesh control plane: who is connected to whom."""
+"""Mesh control plane: remote cluster configuration and connectivity."""
 
 import pytest
 
@@ -10,12 +10,12 @@ from analysis.control_plane.remote_clusters import (
 
 
 @pytest.mark.requirement("MESH-CP-002")
-def test_clusters_are_connected_both_ways(plan, facts, require):
+def test_all_clusters_are_connected(plan, facts, require):
     require(judge_clusters_connected(plan, facts.federation))
 
 
 @pytest.mark.requirement("MESH-CP-008")
-def test_settings_name_the_other_clusters(plan, facts, require):
+def test_remote_clusters_are_configured(plan, facts, require):
     require(judge_settings_complete(plan, facts.federation))
 
 

@@ -1,4 +1,4 @@
-"""Mesh control plane: the stores, and what they hold."""
+"""Mesh control plane: datastore contents and k3s embedded etcd."""
 
 import pytest
 
@@ -6,15 +6,15 @@ from analysis.control_plane.datastore import judge_store_members, judge_store_po
 
 
 @pytest.mark.requirement("MESH-CP-003")
-def test_stores_hold_their_own_state(plan, facts, require):
+def test_datastores_hold_local_state(plan, facts, require):
     require(judge_stores_own(plan, facts.federation))
 
 
 @pytest.mark.requirement("MESH-CP-013")
-def test_stores_share_no_port(plan, facts, require):
+def test_no_etcd_port_conflict(plan, facts, require):
     require(judge_store_port_apart(plan, facts.inventory, facts.federation))
 
 
 @pytest.mark.requirement("MESH-CP-019")
-def test_servers_are_members_with_a_majority_to_spare(plan, facts, require):
+def test_etcd_tolerates_member_loss(plan, facts, require):
     require(judge_store_members(plan, facts.inventory))

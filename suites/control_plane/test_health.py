@@ -1,4 +1,4 @@
-"""Mesh control plane: its own view of the nodes, and whom it speaks with."""
+"""Mesh control plane: BGP session state, BGP peers and cilium-health probes."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Mesh control plane: services that several clusters answer for."""
+"""Mesh control plane: global (Cilium) and federated (Calico) Services."""
 
 import time
 
@@ -30,45 +30,45 @@ def test_connections_reach_all_clusters(plan, facts, require):
 
 
 @pytest.mark.requirement("MESH-CP-018")
-def test_backends_that_are_gone_leave_in_time(plan, facts, churn, global_service, evidence, require):
-    lost, budget = plan.regions[-1].name, plan.budgets.convergence
-    promise = (
-        f"within {budget.total_seconds():g} s after the last pod of {lost} behind a service is gone, the other "
-        "clusters have forgotten it, and connections that succeeded before succeed again"
+def test_deleted_backend_is_withdrawn(plan, facts, churn, global_service, evidence, require):
+    region, budget = plan.regions[-1].name, plan.budgets.convergence
+    expected = (
+        f"within {budget.total_seconds():g} s of deleting a global Service's last backend in {region}, remote "
+        "clusters have removed it, and connections that succeeded before succeed again"
     )
     if not are_served(facts.federation):
-        require(not_tested(promise, UNSERVED))
+        require(not_tested(expected, UNSERVED))
         return
-    observers = followers(facts.federation, plan.regions[-1], churn.lookouts(outside=lost))
-    pod = churn.start(lost, churn.standing(on_host=False, inside=lost)[-1].node)
-    if global_service.is_declared(lost):
+    observers = followers(facts.federation, plan.regions[-1], churn.lookouts(outside=region))
+    pod = churn.start(region, churn.standing(on_host=False, inside=region)[-1].node)
+    if global_service.is_declared(region):
         take_a_backend_away(churn, global_service, pod, observers, budget)
 
     churn.keep(evidence)
-    require(judge_followed(promise, churn.history))
+    require(judge_followed(expected, churn.history))
 
 
 def take_a_backend_away(churn, service, pod, observers, budget):
-    """The only pod of a region behind a service goes; the observers look for it, and then at their connections."""
-    subject = f"{pod.address}, the only pod of {pod.region} behind a service that spans clusters,"
-    is_known, fails = service.has_behind(pod), service.loses_connections(pod)
-    if not churn.in_order(pod.region, observers, is_known, what=subject):
+    """Delete a region's only backend, then wait until remote nodes remove it and connections stop failing."""
+    subject = f"backend {pod.address} of the global test Service in {pod.region}"
+    has_backend, fails = service.has_behind(pod), service.loses_connections(pod)
+    if not churn.in_order(pod.region, observers, has_backend, what=subject):
         return
     failed_before = poll(lambda: churn.noticed(observers, fails), until=lambda fail: not fail, within=SETTLED_WITHIN)
     churn.stop(pod)
-    gone = time.monotonic()
-    cause = f"{pod.region} did not withdraw it from what it shares, or the others did not hear of that"
-    if not churn.follow(subject, observers, is_known, appears=False, budget=budget, cause=cause, since=gone):
+    deleted_at = time.monotonic()
+    cause = f"{pod.region} did not withdraw the backend, or remote clusters missed the update"
+    if not churn.follow(subject, observers, has_backend, appears=False, budget=budget, cause=cause, since=deleted_at):
         return
     if failed_before:
-        churn.remark("connections to the service failed before anything was changed, and were not looked at after")
+        churn.remark("connections to the Service already failed before the deletion, so they were not verified")
         return
-    subject, cause = "failing connections to that service", "nodes still send some to a backend that is forgotten"
-    churn.follow(subject, observers, fails, appears=False, budget=budget, cause=cause, since=gone)
+    subject, cause = "failing connections to the global test Service", "the datapath still uses the deleted backend"
+    churn.follow(subject, observers, fails, appears=False, budget=budget, cause=cause, since=deleted_at)
 
 
 def followers(federation, region, observers):
-    """Those who hear of that region's services at all: that the others do not, other requirements say."""
+    """Return the observers that are connected to the region. MESH-CP-002 reports the others."""
     return [
         observer
         for observer in observers

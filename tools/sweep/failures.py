@@ -93,5 +93,5 @@ _BY_KIND: Mapping[str, Mapping[str, Failure]] = {
 
 def failures_of(kind: str, content: str) -> dict[str, Failure]:
     """The failures of a request of that kind and content, by name."""
-    batched = re.findall(r"^ask (\S+)", content, re.MULTILINE)
+    batched = re.findall(r"^query (\S+)", content, re.MULTILINE)
     return {**_BY_KIND[kind], **{f"{name}-fails": partial(_command_fails, name) for name in batched}}

@@ -1,4 +1,4 @@
-"""What runs Calico in every cluster, and how every node forwards: the operator's word, workloads, tunnel devices."""
+"""Collect TigeraStatus objects, Calico workloads and each node's tunnel settings."""
 
 from __future__ import annotations
 
@@ -19,25 +19,25 @@ from probes.runtime.permissions import CALICO_WORKLOADS, OPERATOR_GROUP
 from probes.runtime.probe_pods import ProbeSet
 
 NO_TABLE = 0
-"""Of a node's kernel only the devices are wanted."""
+"""Selects no routing table, because only interfaces are needed."""
 
 TUNNELS = {("vxlan", "vxlan.calico"): "vxlan", ("ipip", "tunl0"): "ipip"}
-"""Calico's tunnel devices, by the kernel's word for their kind and their names."""
+"""The encapsulation of Calico's tunnel interfaces, by (link kind, name)."""
 
 FOREIGN_DEVICE = re.compile(r"flannel[.-]|cni0$|cilium_|lxc|weave|kube-bridge$|antrea-|ovn|genev_sys_|eni[0-9a-f]{11}$")
 
 
 def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
-    """Read statuses and workloads through the API, and the devices of every node through its probe."""
+    """Read statuses and workloads from the API server, and interfaces from each node's probe pod."""
     components: list[Component] = []
     pools: dict[str, list[Pool]] = {}
     gaps: list[Gap] = []
-    for region, seen in mesh.each_region(_observe):
-        if isinstance(seen, ProbeError):
-            gaps.append(Gap(region, "Calico's components", str(seen)))
+    for region, result in mesh.each_region(_observe):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap(region, "Calico's components", str(result)))
             continue
-        components += seen[0]
-        pools[region] = seen[1]
+        components += result[0]
+        pools[region] = result[1]
     kernels = observe_kernels(mesh, probe_set, NO_TABLE)
     by_node: defaultdict[tuple[str, str], list[Link]] = defaultdict(list)
     for link in kernels.links:
@@ -47,7 +47,7 @@ def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
 
 
 def _observe(cluster: Cluster) -> tuple[list[Component], list[Pool]]:
-    found = [read_tigera_status(cluster.region, item) for item in _tigera_statuses(cluster)]
+    components = [read_tigera_status(cluster.region, item) for item in _tigera_statuses(cluster)]
     namespace = calico_namespace(cluster) or "calico-system"
     for plural, name in CALICO_WORKLOADS:
         try:
@@ -55,24 +55,24 @@ def _observe(cluster: Cluster) -> tuple[list[Component], list[Pool]]:
         except ApiError as error:
             if error.status != 404:
                 raise
-            continue  # a manifest installation has no Typha, for one; judges compare the clusters
-        found.append(read_workload(cluster.region, plural, item))
+            continue  # Typha is optional, for example; MESH-CP-001 compares the clusters
+        components.append(read_workload(cluster.region, plural, item))
     items = calico_objects(cluster, calico_group(cluster), "ippools")
-    return found, [pool for item in items if (pool := read_pool(cluster.region, item))]
+    return components, [pool for item in items if (pool := read_pool(cluster.region, item))]
 
 
 def _tigera_statuses(cluster: Cluster) -> list[KubeObject]:
-    """None where Calico was installed without its operator."""
+    """List the TigeraStatus objects, which exist only in operator installations."""
     with suppress_status(HTTPStatus.NOT_FOUND):
         return cluster.items(f"/apis/{OPERATOR_GROUP}/v1/tigerastatuses")
     return []
 
 
 def read_tigera_status(region: str, item: KubeObject) -> Component:
-    """A TigeraStatus. It is healthy when it is available, and neither progressing nor degraded."""
-    conditions = {each["type"]: each for each in (item.get("status") or {}).get("conditions") or ()}
+    """Convert a TigeraStatus, which is healthy if it is Available and neither Progressing nor Degraded."""
+    conditions = {entry["type"]: entry for entry in (item.get("status") or {}).get("conditions") or ()}
     states = {kind: condition.get("status") for kind, condition in conditions.items()}
-    told = (
+    messages = (
         f"{kind}: {conditions[kind].get('message') or conditions[kind].get('reason', '')}"
         for kind in ("Degraded", "Progressing")
         if states.get(kind) == "True"
@@ -82,14 +82,14 @@ def read_tigera_status(region: str, item: KubeObject) -> Component:
         region=region,
         name=f"tigerastatus/{item['metadata']['name']}",
         healthy=available and "True" not in (states.get("Progressing"), states.get("Degraded")) if conditions else None,
-        message="; ".join(told) or ("" if available else "not Available"),
+        message="; ".join(messages) or ("" if available else "not Available"),
     )
 
 
 def read_datapath(region: str, node: str, links: Iterable[Link], pools: list[Pool] | None) -> Datapath:
-    """How a node forwards, by the tunnel device that is up and that a pool uses; enabled pools take precedence.
+    """Derive a node's datapath from the tunnel interface that is up and used by a pool, preferring enabled pools.
 
-    `tunl0` stays up after IP-in-IP is switched off. `pools` is None if unreadable; any device that is up then counts.
+    `tunl0` stays up after IP-in-IP is disabled. If the pools are unknown (None), any tunnel that is up counts.
     """
     devices = list(links)
     up = {link.kind: link for link in devices if (link.kind, link.name) in TUNNELS and link.up}

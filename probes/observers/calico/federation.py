@@ -1,8 +1,7 @@
-"""Calico's federation of clusters, which is Calico Enterprise's: who follows whom, and who may get at an API server.
+"""Observe Calico Enterprise federation: remote cluster connections and access control of the API servers.
 
-The store that other clusters read is the API server. What a cluster was told about another lies in a Secret, which is
-not read: its address is taken to be that of the other cluster's control plane nodes, and what it holds is known from
-Typha's log, which tells whether the connection that is made with it stands.
+Remote endpoints and credentials are stored in Secrets, which are not read. The endpoint is assumed to be the remote
+cluster's control plane nodes, and the state of the credentials and the connection is inferred from Typha's log.
 """
 
 from __future__ import annotations
@@ -71,14 +70,14 @@ WRITE_TRIALS = tuple(
     )
     for verb in ("create", "update", "patch", "delete")
 )
-"""What the account of the other clusters must not do; a sample of what would hurt."""
+"""A sample of the (group, resource, verb) permissions that the federation ServiceAccount must not have."""
 
 STRANGER_WRITES = (
     b"POST /api/v1/namespaces/default/configmaps?dryRun=All HTTP/1.1\r\nHost: kubernetes\r\nConnection: close\r\n"
     b"Content-Type: application/json\r\nContent-Length: %d\r\n\r\n%s"
 )
-STRANGER_OBJECT = b'{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"meshproof-trial"}}'
-"""Whoever let this in would still change nothing: it is a dry run."""
+STRANGER_OBJECT = b'{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"meshproof-probe"}}'
+"""Submitted as a dry run, so nothing is created even if the request is accepted."""
 
 _WORDS = re.compile(
     r"(?P<synced>Sending in-sync update)|(?P<failed>Sending connection failed update)"
@@ -92,7 +91,7 @@ _STRANGERS = (Credential.NONE, Credential.FOREIGN, Credential.PLAIN)
 
 @dataclass(frozen=True, order=True)
 class LinkWords:
-    """What Typha's log says last of one remote cluster; the worse, the smaller."""
+    """The last logged state of Typha's connection to a remote cluster. Worse states sort first."""
 
     synced: bool
     usable: bool
@@ -100,21 +99,21 @@ class LinkWords:
     message: str
 
 
-NO_TYPHA = LinkWords(synced=False, usable=False, failures=0, message="no Typha runs that would connect")
+NO_TYPHA = LinkWords(synced=False, usable=False, failures=0, message="no Typha pod is running")
 
 
 @dataclass(frozen=True)
 class ClusterView:
-    """What one cluster's API tells.
+    """The federation state read from one cluster's API server.
 
     Attributes:
-        names: of its RemoteClusterConfigurations.
-        words: what Typha says of each; None where no Typha runs.
-        doors: where its API server is reached from other clusters.
-        nodes: its nodes and their InternalIPs.
-        block_nodes: the node of every block of addresses.
-        readable: whether the account of the other clusters may read what it is for.
-        writable: what that account may write, in words.
+        names: the names of its RemoteClusterConfigurations.
+        words: Typha's connection state by name; None if no Typha is running.
+        doors: the InternalIPs of its control plane nodes.
+        nodes: InternalIP by node name.
+        block_nodes: the affine node of each IPAM block.
+        readable: whether the federation ServiceAccount has the read permissions that it needs.
+        writable: that account's write permissions, such as "delete ippools".
     """
 
     names: tuple[str, ...]
@@ -127,59 +126,52 @@ class ClusterView:
 
 
 def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
-    """Read configurations, logs and rights in every cluster, then try the API servers' doors from the others."""
+    """Read configurations, Typha logs and RBAC permissions, then probe each API server from the other regions."""
     plan = mesh.fleet.plan
     views: dict[str, ClusterView] = {}
     gaps: list[Gap] = []
-    for region, seen in mesh.each_region(_observe):
-        if isinstance(seen, ProbeError):
-            gaps.append(Gap(region, "federation", str(seen)))
+    for region, result in mesh.each_region(_observe):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap(region, "federation", str(result)))
         else:
-            views[region] = seen
+            views[region] = result
     unread = {mesh_name(plan.region(gap.region)): gap.error for gap in gaps}
     federates = any(view.names for view in views.values())
-    ours = declare_service(mesh, probe_set, FEDERATED) if federates else OwnService(FEDERATED)
+    test_service = declare_service(mesh, probe_set, FEDERATED) if federates else OwnService(FEDERATED)
     remotes: list[RemoteCluster] = []
     settings: list[RemoteSetting] = []
     for region, view in views.items():
         for name in view.names:
             remote = meant_cluster(name, plan)
             if remote in unread:
-                gaps.append(Gap(region, f"the settings for {remote}", unread[remote], ("settings",)))
+                gaps.append(Gap(region, f"the configuration for {remote}", unread[remote], ("settings",)))
             else:
                 settings += _setting(region, remote, name, view, views)
-            words = view.words.get(name) if view.words is not None else NO_TYPHA
-            if words is None:
-                gaps.append(
-                    Gap(
-                        region,
-                        f"the connection to {name}",
-                        "Typha's log no longer says anything about it",
-                        ("remotes",),
-                    )
-                )
+            state = view.words.get(name) if view.words is not None else NO_TYPHA
+            if state is None:
+                gaps.append(Gap(region, f"the connection to {name}", "no status in Typha's log", ("remotes",)))
             else:
-                remotes.append(read_remote(region, remote, words))
+                remotes.append(read_remote(region, remote, state))
     links = {(remote.region, remote.remote): remote for remote in remotes}
-    places = {region: _places(plan, region, views) for region in mesh.regions}
-    with ThreadPoolExecutor(max_workers=2) as beside:  # where a region is cut off, all wait until that is certain
-        knocked = beside.submit(observe_knocks, mesh, probe_set, places)
-        tried = beside.submit(try_service, mesh, probe_set, ours, probe_set.on_pods(), remotes)
-        certificates, trials, door_gaps = _try_doors(mesh, probe_set, views, links)
+    endpoints = {region: _places(plan, region, views) for region in mesh.regions}
+    with ThreadPoolExecutor(max_workers=2) as executor:  # overlaps the timeouts if a region is unreachable
+        connect_future = executor.submit(observe_knocks, mesh, probe_set, endpoints)
+        balance_future = executor.submit(try_service, mesh, probe_set, test_service, probe_set.on_pods(), remotes)
+        certificates, trials, tls_gaps = _try_doors(mesh, probe_set, views, links)
         services, service_gaps = observe_services(mesh)
-        knocks, knock_gaps = knocked.result()
-        balance, untried = tried.result()
-    withdraw_service(mesh, ours)
+        connects, connect_gaps = connect_future.result()
+        balance, balance_gaps = balance_future.result()
+    withdraw_service(mesh, test_service)
     return Federation(
         remotes=tuple(remotes),
         settings=tuple(settings),
         certificates=tuple(certificates),
         trials=(*trials, *_account_trials(plan, views, links)),
-        connects=knocks,
+        connects=connects,
         contents=tuple(read_contents(plan, views)),
         services=tuple(services),
         balance=tuple(balance),
-        gaps=(*gaps, *knock_gaps, *door_gaps, *service_gaps, *untried),
+        gaps=(*gaps, *connect_gaps, *tls_gaps, *service_gaps, *balance_gaps),
     )
 
 
@@ -197,7 +189,7 @@ def _observe(cluster: Cluster) -> ClusterView:
         ),
         nodes={node["metadata"]["name"]: _internal_ip(node) for node in nodes},
         block_nodes=tuple(_block_nodes(calico_objects(cluster, group, "ipamblocks"))),
-        readable=bool(names) and all(_may(cluster, *trial) for trial in READ_TRIALS),
+        readable=bool(names) and all(_may(cluster, *permission) for permission in READ_TRIALS),
         writable=tuple(
             f"{verb} {plural}" for group, plural, verb in WRITE_TRIALS if names and _may(cluster, group, plural, verb)
         ),
@@ -205,85 +197,89 @@ def _observe(cluster: Cluster) -> ClusterView:
 
 
 def remote_configurations(cluster: Cluster, group: str) -> list[KubeObject]:
-    """None in open-source Calico, which does not know the kind."""
+    """List the RemoteClusterConfigurations. Open-source Calico does not define the kind and has none."""
     with suppress_status(HTTPStatus.NOT_FOUND):
         return calico_objects(cluster, group, "remoteclusterconfigurations")
     return []
 
 
 def typha_words(cluster: Cluster) -> dict[str, LinkWords] | None:
-    """What the logs of all Typhas come to; None when none runs. A link is as good as in the Typha that fares worst."""
-    told = []
+    """Return the worst state of each connection across all Typha pods, or None if none is running."""
+    per_pod = []
     for pod in cluster.items("/api/v1/pods", labelSelector=TYPHA_SELECTOR):
         metadata = pod["metadata"]
         if metadata["namespace"] in CALICO_NAMESPACES and pod.get("status", {}).get("phase") == "Running":
             log = cluster.text(f"/api/v1/namespaces/{metadata['namespace']}/pods/{metadata['name']}/log")
-            told.append(read_words(log))
-    return _worst(told) if told else None
+            per_pod.append(read_words(log))
+    return _worst(per_pod) if per_pod else None
 
 
 def read_words(log: str) -> dict[str, LinkWords]:
-    """What a Typha's log says last of every remote cluster."""
-    words: dict[str, LinkWords] = {}
+    """Parse a Typha log into the last state of each RemoteClusterConfiguration, by name."""
+    states: dict[str, LinkWords] = {}
     for line in log.splitlines():
-        about, told = _NAME.search(line), _WORDS.search(line)
-        if about is None or told is None:
+        remote, event = _NAME.search(line), _WORDS.search(line)
+        if remote is None or event is None:
             continue
-        before = words.get(about["name"])
-        failures = (before.failures if before else 0) + bool(told["failed"])
-        message = "" if told["synced"] else line[told.start() :].strip()
-        words[about["name"]] = LinkWords(bool(told["synced"]), not told["unusable"], failures, message)
-    return words
+        previous = states.get(remote["name"])
+        failures = (previous.failures if previous else 0) + bool(event["failed"])
+        message = "" if event["synced"] else line[event.start() :].strip()
+        states[remote["name"]] = LinkWords(bool(event["synced"]), not event["unusable"], failures, message)
+    return states
 
 
-def _worst(told: Sequence[Mapping[str, LinkWords]]) -> dict[str, LinkWords]:
-    """A failure of one Typha stands; that a link is in sync is known only if all of them say so."""
-    worst = {name: min(each[name] for each in told if name in each) for some in told for name in some}
-    return {name: words for name, words in worst.items() if not words.synced or all(name in each for each in told)}
+def _worst(per_pod: Sequence[Mapping[str, LinkWords]]) -> dict[str, LinkWords]:
+    """Merge the states: one Typha suffices to show a failure, but all must report that a connection is in sync."""
+    worst = {
+        name: min(states[name] for states in per_pod if name in states) for reported in per_pod for name in reported
+    }
+    return {
+        name: state for name, state in worst.items() if not state.synced or all(name in states for states in per_pod)
+    }
 
 
-def read_remote(region: str, remote: str, words: LinkWords) -> RemoteCluster:
-    """A connection of a cluster, as its Typha tells it."""
+def read_remote(region: str, remote: str, state: LinkWords) -> RemoteCluster:
+    """Convert Typha's connection state to a cluster-wide connection."""
     return RemoteCluster(
         region=region,
         node=None,
         remote=remote,
-        connected=words.synced,
-        ready=words.synced,
-        synced=words.synced,
-        failures=words.failures,
-        message=words.message,
+        connected=state.synced,
+        ready=state.synced,
+        synced=state.synced,
+        failures=state.failures,
+        message=state.message,
     )
 
 
 def meant_cluster(name: str, plan: Plan) -> str:
-    """The cluster that a RemoteClusterConfiguration is named after ("calico-cluster-us-east-2"), else its own name."""
+    """Map a RemoteClusterConfiguration name ("calico-cluster-us-east-2") to a planned cluster, or return it as is."""
     known = sorted((mesh_name(region) for region in plan.regions), key=len, reverse=True)
-    return next((each for each in known if name == each or name.endswith(f"-{each}")), name)
+    return next((cluster for cluster in known if name == cluster or name.endswith(f"-{cluster}")), name)
 
 
 def _setting(
     region: str, remote: str, name: str, view: ClusterView, views: Mapping[str, ClusterView]
 ) -> Iterator[RemoteSetting]:
-    """What a cluster must have been told of another; nothing when that one's nodes are not known."""
-    doors = views[remote].doors if remote in views else ()
-    words = (view.words or {}).get(name)
-    if doors or remote == name:
+    """Yield the inferred configuration, unless the control plane nodes of the remote cluster are unknown."""
+    addresses = views[remote].doors if remote in views else ()
+    state = (view.words or {}).get(name)
+    if addresses or remote == name:
         yield RemoteSetting(
             region=region,
             remote=remote,
-            host=str(doors[0]) if doors else "",
-            port=API_SERVER_PORT if doors else 0,
-            addresses=doors,
-            credentials=None if words is None else ("ca", "token") if words.usable else (),
+            host=str(addresses[0]) if addresses else "",
+            port=API_SERVER_PORT if addresses else 0,
+            addresses=addresses,
+            credentials=None if state is None else ("ca", "token") if state.usable else (),
         )
 
 
-# --- what the account may do, and what the stores hold ------------------------------------------------------------
+# --- RBAC permissions and datastore contents ----------------------------------------------------------------------
 
 
 def _may(cluster: Cluster, group: str, plural: str, verb: str) -> bool:
-    """Whether the account of the other clusters may do this. It is asked, not done."""
+    """Check a permission of the federation ServiceAccount with a SubjectAccessReview."""
     review = {
         "apiVersion": "authorization.k8s.io/v1",
         "kind": "SubjectAccessReview",
@@ -293,48 +289,52 @@ def _may(cluster: Cluster, group: str, plural: str, verb: str) -> bool:
             "resourceAttributes": {"group": group, "resource": plural, "verb": verb},
         },
     }
-    answer = cluster.create("/apis/authorization.k8s.io/v1/subjectaccessreviews", review)
-    return bool(answer["status"]["allowed"])
+    response = cluster.create("/apis/authorization.k8s.io/v1/subjectaccessreviews", review)
+    return bool(response["status"]["allowed"])
 
 
 def _account_trials(
     plan: Plan, views: Mapping[str, ClusterView], links: Mapping[tuple[str, str], RemoteCluster]
 ) -> Iterator[AccessTrial]:
-    """What the other clusters' account can do at every API server.
+    """Yield the federation ServiceAccount's read and write access to every API server.
 
-    That it reads is proven by a connection that stands; without one, and for writing, the authorizer is asked.
+    An established connection proves read access. All other results come from SubjectAccessReviews.
     """
     for source, target in plan.ordered_pairs():
         link, view = links.get((source.name, mesh_name(target))), views.get(target.name)
         if link is None or view is None:
             continue
         refused = _REFUSED.search(link.message) is not None
-        detail = "Typha follows it" if link.connected else link.message or "by access review"
+        detail = "Typha is in sync" if link.connected else link.message or "SubjectAccessReview"
         reads = link.connected or (view.readable and not refused)
         yield AccessTrial(target.name, source.name, Credential.REMOTE, Access.READ, reads, detail)
-        detail = f"the account may {listed(view.writable)}" if view.writable else "by access review"
+        detail = f"the ServiceAccount may {listed(view.writable)}" if view.writable else "SubjectAccessReview"
         yield AccessTrial(target.name, source.name, Credential.REMOTE, Access.WRITE, bool(view.writable), detail)
 
 
 def read_contents(plan: Plan, views: Mapping[str, ClusterView]) -> Iterator[StoreContent]:
-    """How many nodes and blocks in each datastore are of which cluster.
+    """Count the nodes and IPAM blocks in each datastore by owning cluster.
 
-    A node is of the cluster whose subnet its address is in, a block is of its node's; what is of none is its finder's.
+    A node belongs to the cluster whose node CIDR contains it, and a block to its node's cluster. Entries without a
+    match count as local.
     """
-    homes = {name: region for region, view in views.items() for name in view.nodes}
+    node_regions = {name: region for region, view in views.items() for name in view.nodes}
     for region in plan.regions:
         view = views.get(region.name)
         if view is None:
             continue
         counts: Counter[tuple[str, str]] = Counter()
         for address in view.nodes.values():
-            owner = next((each for each in plan.regions if address is not None and address in each.node_cidr), region)
+            owner = next(
+                (candidate for candidate in plan.regions if address is not None and address in candidate.node_cidr),
+                region,
+            )
             counts[mesh_name(owner), "nodes"] += 1
         for node in view.block_nodes:
-            home = region.name if node in view.nodes else homes.get(node, region.name)
-            counts[mesh_name(plan.region(home)), "blocks"] += 1
-        for (owner_name, kind), number in sorted(counts.items()):
-            yield StoreContent(region.name, owner_name, kind, number)
+            node_region = region.name if node in view.nodes else node_regions.get(node, region.name)
+            counts[mesh_name(plan.region(node_region)), "blocks"] += 1
+        for (owner_name, kind), count in sorted(counts.items()):
+            yield StoreContent(region.name, owner_name, kind, count)
 
 
 def _block_nodes(blocks: Iterable[KubeObject]) -> Iterator[str]:
@@ -346,15 +346,14 @@ def _block_nodes(blocks: Iterable[KubeObject]) -> Iterator[str]:
 
 def _internal_ip(node: KubeObject) -> IPv4Address | None:
     addresses = (node.get("status") or {}).get("addresses") or ()
-    texts = (each["address"] for each in addresses if each["type"] == "InternalIP" and ":" not in each["address"])
+    texts = (entry["address"] for entry in addresses if entry["type"] == "InternalIP" and ":" not in entry["address"])
     return next(map(IPv4Address, texts), None)
 
 
-# --- the API servers' doors, seen from other clusters -------------------------------------------------------------
+# --- API server probes from remote clusters -----------------------------------------------------------------------
 
 
 def _places(plan: Plan, region: str, views: Mapping[str, ClusterView]) -> list[Place]:
-    """The API servers of the other clusters."""
     others = (other for other in plan.others(region) if other.name in views)
     return [
         Place(mesh_name(other), address, API_SERVER_PORT) for other in others for address in views[other.name].doors
@@ -367,9 +366,9 @@ def _try_doors(
     views: Mapping[str, ClusterView],
     links: Mapping[tuple[str, str], RemoteCluster],
 ) -> tuple[list[StoreCertificate], list[AccessTrial], list[Gap]]:
-    """Try every API server from a node of each other region, else from a pod, as a stranger in three ways."""
+    """Probe every API server as an unauthorized client from each other region, preferably from a node."""
     plan = mesh.fleet.plan
-    stranger = throwaway_credential("meshproof-stranger")
+    untrusted = throwaway_credential("meshproof-untrusted")
     request = STRANGER_WRITES % (len(STRANGER_OBJECT), STRANGER_OBJECT)
     sources = {pod.region: pod for pod in reversed((*probe_set.on_hosts(), *probe_set.on_pods()))}
 
@@ -378,32 +377,38 @@ def _try_doors(
         return [(name, views[name].doors[0]) for name in others if views[name].doors]
 
     def run(cluster: Cluster, pod: ProbePod) -> AgentRun:
-        doors = [
-            Door(address, API_SERVER_PORT, str(address), request=request, protocols=("http/1.1",), **manner)
+        tls_targets = [
+            Door(address, API_SERVER_PORT, str(address), request=request, protocols=("http/1.1",), **options)
             for _, address in targets(pod.region)
-            for manner in ({}, {"credential": stranger}, {"plain": True})
+            for options in ({}, {"credential": untrusted}, {"plain": True})
         ]
-        return run_agent(cluster, pod.namespace, pod.name, [tls_operation(doors)], within=WITHIN, control=pod.control)
+        return run_agent(
+            cluster, pod.namespace, pod.name, [tls_operation(tls_targets)], within=WITHIN, control=pod.control
+        )
 
     certificates: list[StoreCertificate] = []
     trials: list[AccessTrial] = []
     gaps: list[Gap] = []
-    for pod, told in mesh.each([pod for pod in sources.values() if targets(pod.region)], lambda pod: pod.region, run):
-        failure = str(told) if isinstance(told, ProbeError) else told.control_failure or told.operations[0].get("error")
-        if isinstance(told, ProbeError) or failure:
-            gaps.append(
-                Gap(pod.region, "the doors of other clusters' API servers", failure or "", ("trials", "certificates"))
-            )
+    for pod, agent_run in mesh.each(
+        [pod for pod in sources.values() if targets(pod.region)], lambda pod: pod.region, run
+    ):
+        failure = (
+            str(agent_run)
+            if isinstance(agent_run, ProbeError)
+            else agent_run.control_failure or agent_run.operations[0].get("error")
+        )
+        if isinstance(agent_run, ProbeError) or failure:
+            gaps.append(Gap(pod.region, "TLS probes of remote API servers", failure or "", ("trials", "certificates")))
             continue
-        answers = told.operations[0]["targets"]
-        for number, (name, address) in enumerate(targets(pod.region)):
-            manners = zip(_STRANGERS, answers[number * len(_STRANGERS) :], strict=False)
-            for credential, answer in manners:
-                trials.append(AccessTrial(name, pod.region, credential, Access.CONNECT, *let_in(answer)))
+        handshakes = agent_run.operations[0]["targets"]
+        for index, (name, address) in enumerate(targets(pod.region)):
+            attempts = zip(_STRANGERS, handshakes[index * len(_STRANGERS) :], strict=False)
+            for credential, handshake in attempts:
+                trials.append(AccessTrial(name, pod.region, credential, Access.CONNECT, *let_in(handshake)))
             link = links.get((pod.region, mesh_name(plan.region(name))))
-            authorities = mesh.cluster(name).authorities
-            shown = answers[number * len(_STRANGERS)]
-            certificates.append(read_door(name, pod.region, address, shown, authorities, link))
+            ca_bundle = mesh.cluster(name).authorities
+            anonymous = handshakes[index * len(_STRANGERS)]
+            certificates.append(read_door(name, pod.region, address, anonymous, ca_bundle, link))
     return certificates, trials, gaps
 
 
@@ -412,21 +417,22 @@ def read_door(
     seen_from: str,
     address: IPv4Address,
     answer: Mapping[str, Any],
-    authorities: str,
+    ca_bundle: str,
     link: RemoteCluster | None,
 ) -> StoreCertificate:
-    """The certificate of an API server.
+    """Verify the certificate in a TLS probe result against the CA bundle of the API server's kubeconfig.
 
-    It is held against the authority of the server's own kubeconfig. What the other cluster was given to verify it by
-    is known only by its consequence: a connection that fails over the certificate.
+    The CA that the remote cluster uses is unknown, so a certificate error in its Typha log also fails verification.
     """
     host = str(address)
     if not answer.get("certificate"):
         problem = str(answer.get("alert") or answer.get("detail") or f"TCP {answer['outcome']}")
         return StoreCertificate(region, seen_from, host, (), None, problem)
-    seen = read_certificate(
-        base64.b64decode(answer["certificate"]), host, load_certificates(authorities), presented_chain(answer)
+    result = read_certificate(
+        base64.b64decode(answer["certificate"]), host, load_certificates(ca_bundle), presented_chain(answer)
     )
-    distrusted = link.message if link is not None and _DISTRUST.search(link.message) else ""
-    problem = seen.problem or distrusted
-    return StoreCertificate(region, seen_from, host, seen.names, not problem, problem, seen.issuer, seen.not_after)
+    typha_error = link.message if link is not None and _DISTRUST.search(link.message) else ""
+    problem = result.problem or typha_error
+    return StoreCertificate(
+        region, seen_from, host, result.names, not problem, problem, result.issuer, result.not_after
+    )

@@ -1,7 +1,7 @@
-"""Federated services, which are Calico Enterprise's: whose pods are behind them.
+"""Observe Calico Enterprise federated Services and their backends.
 
-Such a Service has no selector. An annotation says which services of all clusters it stands for, and a controller writes
-the addresses of their pods into its endpoints.
+A federated Service has no pod selector. An annotation selects backing Services in all clusters, and a controller merges
+their endpoints.
 """
 
 from __future__ import annotations
@@ -21,25 +21,25 @@ from probes.runtime.probe_pods import ProbePod
 
 SELECTOR = "federation.tigera.io/serviceSelector"
 CHOSEN = "meshproof/federated-as"
-"""The label by which a federated service of ours knows those that it stands for."""
+"""The label by which the federated test Service selects its backing Services."""
 
 SLICES = "/apis/discovery.k8s.io/v1/endpointslices"
 SERVICE = "kubernetes.io/service-name"
 PART = "services"
 
 Backends = dict[tuple[str, str], set[IPv4Address]]
-"""Addresses by the namespace and the name of the service."""
+"""Backend addresses by (namespace, Service name)."""
 
 
 def observe_services(mesh: Mesh) -> tuple[list[GlobalService], list[Gap]]:
-    """The federated services of every cluster, with their backends by the cluster that has a pod of that address."""
+    """List the federated Services, attributing each backend to the cluster that has a pod with its address."""
     gaps: list[Gap] = []
     federated: dict[str, Backends] = {}
-    for region, seen in mesh.each_region(_federated):
-        if isinstance(seen, ProbeError):
-            gaps.append(Gap(region, "federated services", str(seen), (PART,)))
+    for region, result in mesh.each_region(_federated):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap(region, "federated services", str(result), (PART,)))
         else:
-            federated[region] = seen
+            federated[region] = result
     if not any(federated.values()):
         return [], gaps
     owners: dict[IPv4Address, str] = {}
@@ -49,26 +49,26 @@ def observe_services(mesh: Mesh) -> tuple[list[GlobalService], list[Gap]]:
         else:
             name = mesh_name(mesh.fleet.plan.region(region))
             owners |= {address: name for pod in pods if (address := ipv4_of(pod)) and not _has_ended(pod)}
-    found = [
-        GlobalService(region, *key, tuple(sorted(Counter(owners.get(each, "") for each in addresses).items())))
+    observed = [
+        GlobalService(region, *key, tuple(sorted(Counter(owners.get(backend, "") for backend in addresses).items())))
         for region, services in federated.items()
         for key, addresses in services.items()
     ]
-    return found, gaps
+    return observed, gaps
 
 
 def _federated(cluster: Cluster) -> Backends:
-    """Raises ApiError."""
-    found: Backends = {
-        (one["metadata"]["namespace"], one["metadata"]["name"]): set()
-        for one in cluster.items("/api/v1/services")
-        if SELECTOR in (one["metadata"].get("annotations") or {}) and OWNED not in (one["metadata"].get("labels") or {})
+    backends: Backends = {
+        (item["metadata"]["namespace"], item["metadata"]["name"]): set()
+        for item in cluster.items("/api/v1/services")
+        if SELECTOR in (item["metadata"].get("annotations") or {})
+        and OWNED not in (item["metadata"].get("labels") or {})
     }
-    for one in cluster.items(SLICES) if found else ():
-        key = one["metadata"]["namespace"], (one["metadata"].get("labels") or {}).get(SERVICE, "")
-        if key in found:
-            found[key] |= set(_ready_addresses(one))
-    return found
+    for item in cluster.items(SLICES) if backends else ():
+        key = item["metadata"]["namespace"], (item["metadata"].get("labels") or {}).get(SERVICE, "")
+        if key in backends:
+            backends[key] |= set(_ready_addresses(item))
+    return backends
 
 
 def _ready_addresses(endpoint_slice: KubeObject) -> Iterator[IPv4Address]:
@@ -82,11 +82,8 @@ def _has_ended(pod: KubeObject) -> bool:
     return pod.get("status", {}).get("phase") in ("Succeeded", "Failed")
 
 
-# --- one of ours ------------------------------------------------------------------------------------------------------
-
-
 def _declared_federated(service: KubeObject) -> list[KubeObject]:
-    """The federated service, and the ordinary one that it stands for."""
+    """Return the manifests of the federated Service and its local backing Service."""
     metadata, spec = service["metadata"], service["spec"]
     name = metadata["name"]
     annotations = metadata["annotations"] | {SELECTOR: f"{CHOSEN} == '{name}'"}
@@ -102,14 +99,14 @@ def _declared_federated(service: KubeObject) -> list[KubeObject]:
 
 
 def _known_backends(cluster: Cluster, _pod: ProbePod, service: KubeObject) -> set[IPv4Address]:
-    """By the EndpointSlices of the cluster, which all nodes follow. Raises ApiError."""
+    """Return the ready backends from the cluster's EndpointSlices, which apply to all nodes."""
     metadata = service["metadata"]
     slices = cluster.items(SLICES, labelSelector=f"{SERVICE}={metadata['name']}")
     return {
         address
-        for one in slices
-        if one["metadata"]["namespace"] == metadata["namespace"]
-        for address in _ready_addresses(one)
+        for endpoint_slice in slices
+        if endpoint_slice["metadata"]["namespace"] == metadata["namespace"]
+        for address in _ready_addresses(endpoint_slice)
     }
 
 

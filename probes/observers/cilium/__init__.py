@@ -1,4 +1,4 @@
-"""Observers of what Cilium does: its agents' own words, its objects, and the stores of the mesh."""
+"""Observers for Cilium agents, custom resources and Cluster Mesh kvstores."""
 
 from __future__ import annotations
 
@@ -21,4 +21,4 @@ OBSERVERS: Mapping[str, Observer] = MappingProxyType(
         "federation": observe_federation,
     }
 )
-"""By the name that the family has in the fact store."""
+"""Observers by fact family."""

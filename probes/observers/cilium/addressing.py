@@ -1,4 +1,4 @@
-"""Pools and blocks of pod addresses: the pool in cilium-config, and the blocks that CiliumNode objects say."""
+"""Read Cilium's cluster pool from cilium-config and the nodes' pod CIDRs from CiliumNode objects."""
 
 from __future__ import annotations
 
@@ -23,8 +23,10 @@ def observe_addressing(mesh: Mesh, _probe_set: ProbeSet) -> Addressing:
     return joined(
         Addressing,
         (
-            Addressing((), (), (Gap(region, "pools and blocks", str(seen)),)) if isinstance(seen, ProbeError) else seen
-            for region, seen in mesh.each_region(_observe)
+            Addressing((), (), (Gap(region, "pools and blocks", str(result)),))
+            if isinstance(result, ProbeError)
+            else result
+            for region, result in mesh.each_region(_observe)
         ),
     )
 
@@ -32,26 +34,26 @@ def observe_addressing(mesh: Mesh, _probe_set: ProbeSet) -> Addressing:
 def _observe(cluster: Cluster) -> Addressing:
     gaps: list[Gap] = []
     pools: tuple[Pool, ...] = ()
-    listed: dict[str, list[KubeObject]] = {"ciliumnodes": [], "ciliumendpoints": []}
+    objects: dict[str, list[KubeObject]] = {"ciliumnodes": [], "ciliumendpoints": []}
     try:
         config = config_map(cluster, CILIUM_CONFIG)
         pools = read_pools(cluster.region, config)
         if not pools:
-            why = f"{CILIUM_CONFIG} has no {POOL_KEY}: addresses are given out by ipam {config.get('ipam')!r}"
-            gaps.append(Gap(cluster.region, "the range of pod addresses", why))
+            reason = f"{CILIUM_CONFIG} has no {POOL_KEY}: the IPAM mode is {config.get('ipam')!r}"
+            gaps.append(Gap(cluster.region, "the pod CIDR", reason))
     except ProbeError as error:
         gaps.append(Gap(cluster.region, CILIUM_CONFIG, str(error)))
-    for plural in listed:
+    for plural in objects:
         try:
-            listed[plural] = cilium_objects(cluster, plural)
+            objects[plural] = cilium_objects(cluster, plural)
         except ProbeError as error:
             gaps.append(Gap(cluster.region, plural, str(error)))
-    blocks = read_blocks(cluster.region, listed["ciliumnodes"], listed["ciliumendpoints"])
+    blocks = read_blocks(cluster.region, objects["ciliumnodes"], objects["ciliumendpoints"])
     return Addressing(pools, blocks, tuple(gaps))
 
 
 def read_pools(region: str, config: dict[str, str]) -> tuple[Pool, ...]:
-    """The ranges that the operator takes nodes' blocks from; the way of sending is one for all."""
+    """Return the IPv4 pools in cilium-config, which all share the cluster's encapsulation."""
     encapsulation = encapsulation_of(config)
     return tuple(
         Pool(
@@ -70,31 +72,33 @@ def read_pools(region: str, config: dict[str, str]) -> tuple[Pool, ...]:
 
 
 def encapsulation_of(config: dict[str, str]) -> str:
-    """How packets for pods go: "vxlan", "geneve" or "none". Up to 1.13 one key says it, two since."""
+    """Return "vxlan", "geneve" or "none". Cilium 1.14 split `tunnel` into `routing-mode` and `tunnel-protocol`."""
     if "tunnel" in config:
         return "none" if config["tunnel"] == "disabled" else config["tunnel"]
     return "none" if config.get("routing-mode", "tunnel") == "native" else config.get("tunnel-protocol") or "vxlan"
 
 
 def read_blocks(region: str, nodes: list[KubeObject], endpoints: list[KubeObject]) -> tuple[Block, ...]:
-    """The nodes' blocks with the addresses in use: of pods, and the node's own ones out of its block.
+    """Return each node's IPv4 pod CIDRs with the pod, router and health addresses in use.
 
-    A block of a node about which the operator complains (no block left, or one that another node has) is not confirmed.
+    A block is unconfirmed if cilium-operator reports an IPAM error for its node, such as exhaustion or a conflict.
     """
     used = [address for endpoint in endpoints for address in _endpoint_addresses(endpoint)]
-    found: list[Block] = []
+    blocks: list[Block] = []
     for node in nodes:
         spec, status = node.get("spec") or {}, node.get("status") or {}
         problem = ((status.get("ipam") or {}).get("operator-status") or {}).get("error")
-        own = [read_address(row.get("ip")) for row in spec.get("addresses") or () if "Cilium" in row.get("type", "")]
-        own.append(read_address((spec.get("health") or {}).get("ipv4")))
+        node_addresses = [
+            read_address(row.get("ip")) for row in spec.get("addresses") or () if "Cilium" in row.get("type", "")
+        ]
+        node_addresses.append(read_address((spec.get("health") or {}).get("ipv4")))
         for text in (spec.get("ipam") or {}).get("podCIDRs") or ():
             if ":" in text:
                 continue
             cidr = IPv4Network(text)
-            inside = {address for address in (*own, *used) if address is not None and address in cidr}
-            found.append(Block(region, cidr, node["metadata"]["name"], not problem, tuple(sorted(inside))))
-    return tuple(found)
+            inside = {address for address in (*node_addresses, *used) if address is not None and address in cidr}
+            blocks.append(Block(region, cidr, node["metadata"]["name"], not problem, tuple(sorted(inside))))
+    return tuple(blocks)
 
 
 def _endpoint_addresses(endpoint: KubeObject) -> list[IPv4Address | None]:

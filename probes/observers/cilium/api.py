@@ -1,4 +1,4 @@
-"""How Cilium is asked: its agents through `cilium-dbg` in their pods, many questions in one exec, and its objects."""
+"""Run batches of `cilium-dbg` commands in agent pods, and read Cilium's Kubernetes objects."""
 
 from __future__ import annotations
 
@@ -25,29 +25,22 @@ WITHIN = timedelta(seconds=30)
 T = TypeVar("T")
 
 _PRELUDE = r"""
-cilium=$(command -v cilium-dbg || command -v cilium) || { echo 'neither cilium-dbg nor cilium is there' >&2; exit 127; }
-ask() {
+cilium=$(command -v cilium-dbg || command -v cilium) || { echo 'neither cilium-dbg nor cilium found' >&2; exit 127; }
+query() {
   name=$1; shift
   printf '\036%s\n' "$name"
-  { said=$("$@" 2>&1 1>&3); code=$?; } 3>&1
-  printf '\n\036=%s %s\n' "$code" "$said"
+  { stderr=$("$@" 2>&1 1>&3); code=$?; } 3>&1
+  printf '\n\036=%s %s\n' "$code" "$stderr"
 }
 """
-"""`ask NAME COMMAND...` runs a command and frames its output, its exit status and what it said on standard error. The
-tool is called `cilium-dbg` from 1.15 on. A question's command begins with `"$cilium"`."""
+"""`query NAME COMMAND...` frames stdout, exit code and stderr. `$cilium` is the CLI: `cilium-dbg` since 1.15."""
 
 _ANSWER = re.compile(r"\x1e([^\n=][^\n]*)\n(.*?)\n\x1e=(\d+) ?(.*?)(?=\n\x1e|\Z)", re.DOTALL)
 
 
 @dataclass(frozen=True)
 class Answer:
-    """What a command said.
-
-    Attributes:
-        exit_code: its exit status.
-        text: its standard output.
-        error: its standard error.
-    """
+    """The exit code and output of a command."""
 
     exit_code: int
     text: str
@@ -55,17 +48,13 @@ class Answer:
 
     @property
     def words(self) -> str:
-        """What it said in one line, for a person: the end of its complaint, or of its output."""
-        return " ".join((self.error or self.text)[-300:].split()) or f"ended with {self.exit_code}"
+        """The end of stderr, or else of stdout, on one line."""
+        return " ".join((self.error or self.text)[-300:].split()) or f"exit code {self.exit_code}"
 
     def read(self, parse: Callable[[str], T]) -> T:
-        """The parsed output.
-
-        Raises:
-            ExecFailed: the command failed, or said something that is not understood.
-        """
+        """Parse stdout. Raises ExecFailed if the command failed or its output is unrecognized."""
         if self.exit_code:
-            raise ExecFailed(f"ended with {self.exit_code}: {self.words}")
+            raise ExecFailed(f"exit code {self.exit_code}: {self.words}")
         try:
             return parse(self.text)
         except CiliumParseError as error:
@@ -82,11 +71,11 @@ class AgentPod:
 
 
 def cilium_pods(cluster: Cluster, selector: str = AGENT_SELECTOR, node: str | None = None) -> list[KubeObject]:
-    """Pods of Cilium's that run, by default the agents', on that node or on all. Raises ApiError."""
-    where = {"fieldSelector": f"spec.nodeName={node}"} if node else {}
+    """List running Cilium pods, by default the agents, optionally on one node. Raises ApiError."""
+    filters = {"fieldSelector": f"spec.nodeName={node}"} if node else {}
     return [
         pod
-        for pod in cluster.items("/api/v1/pods", labelSelector=selector, **where)
+        for pod in cluster.items("/api/v1/pods", labelSelector=selector, **filters)
         if pod["metadata"]["namespace"] == CILIUM_NAMESPACE
         and pod.get("status", {}).get("phase") == "Running"
         and not pod["metadata"].get("deletionTimestamp")
@@ -94,106 +83,100 @@ def cilium_pods(cluster: Cluster, selector: str = AGENT_SELECTOR, node: str | No
 
 
 def agents_of(cluster: Cluster, node: str | None = None) -> list[AgentPod]:
-    """The agents of a cluster, or that of one node. Raises ApiError."""
+    """List the agents of a cluster or of one node. Raises ApiError."""
     return [AgentPod(cluster.region, pod["spec"]["nodeName"], pod) for pod in cilium_pods(cluster, node=node)]
 
 
 def agent_on(cluster: Cluster, node: str) -> AgentPod:
-    """The agent of a node. Raises ProbeError: there is none, or it cannot be looked for.
+    """Return a node's agent. Raises ProbeError if there is none or the request fails.
 
-    Observers on all nodes ask this again and again: each is told of one pod, not of everybody's.
+    This is polled for every node, so it uses a field selector instead of listing all agents.
     """
-    found = next(iter(agents_of(cluster, node)), None)
-    if found is None:
-        raise PodGone(f"{cluster.region}: no cilium pod runs on node {node}")
-    return found
+    agent = next(iter(agents_of(cluster, node)), None)
+    if agent is None:
+        raise PodGone(f"{cluster.region}: no running cilium pod on node {node}")
+    return agent
 
 
 def all_agents(mesh: Mesh, what: str) -> tuple[list[AgentPod], list[Gap]]:
-    """The agents' pods of all regions; where there are none, `what` could not be had."""
+    """Return the agents of all regions, and a gap with the subject `what` for each region without any."""
     pods: list[AgentPod] = []
     gaps: list[Gap] = []
-    for region, found in mesh.each_region(agents_of):
-        if isinstance(found, ProbeError):
-            gaps.append(Gap(region, what, str(found)))
-        elif not found:
-            gaps.append(Gap(region, what, "no cilium pod runs there"))
+    for region, agents in mesh.each_region(agents_of):
+        if isinstance(agents, ProbeError):
+            gaps.append(Gap(region, what, str(agents)))
+        elif not agents:
+            gaps.append(Gap(region, what, "no running cilium pod"))
         else:
-            pods += found
+            pods += agents
     return pods, gaps
 
 
 def cilium_objects(cluster: Cluster, plural: str) -> list[KubeObject]:
-    """All objects of a kind of Cilium's, of which some were alpha for long. Raises ApiError."""
+    """List a Cilium resource in API version v2, falling back to v2alpha1. Raises ApiError."""
     with suppress_status(HTTPStatus.NOT_FOUND):
         return cluster.items(f"/apis/{CILIUM_GROUP}/v2/{plural}")
     return cluster.items(f"/apis/{CILIUM_GROUP}/v2alpha1/{plural}")
 
 
 def config_map(cluster: Cluster, name: str) -> dict[str, str]:
-    """The content of a ConfigMap of kube-system. Raises ApiError."""
+    """Return the data of a ConfigMap in Cilium's namespace. Raises ApiError."""
     return cluster.get(f"/api/v1/namespaces/{CILIUM_NAMESPACE}/configmaps/{name}").get("data") or {}
 
 
-def ipcache_question(kept: str) -> str:
-    """Ask for some lines of the ipcache: it holds an address for every pod of the mesh, and all nodes may be asked.
+def ipcache_question(awk_filter: str) -> str:
+    """Build a command that filters the ipcache with an awk script and keeps the header.
 
-    Args:
-        kept: which lines below the heading, as a script of awk, which all of Cilium's images have.
+    The ipcache has an entry for every pod in the mesh, so it is filtered in the pod. All Cilium images contain awk.
     """
-    rules = shlex.quote("NR == 1 { print; next }\n" + kept)
-    script = f'told=$("$0" bpf ipcache list) && printf "%s\\n" "$told" | awk {rules}'
+    rules = shlex.quote("NR == 1 { print; next }\n" + awk_filter)
+    script = f'output=$("$0" bpf ipcache list) && printf "%s\\n" "$output" | awk {rules}'
     return f'sh -c {shlex.quote(script)} "$cilium"'
 
 
 def ipcache_of(addresses: Iterable[IPv4Address]) -> str:
-    """Ask for what the ipcache says of these addresses."""
-    wanted = "".join(f" {address}/32 " for address in addresses)
-    return ipcache_question(f'{{ split($1, key, "@") }} index("{wanted}", " " key[1] " ")')
+    """Build a command that prints the ipcache entries of these addresses."""
+    prefixes = "".join(f" {address}/32 " for address in addresses)
+    return ipcache_question(f'{{ split($1, key, "@") }} index("{prefixes}", " " key[1] " ")')
 
 
 def ask_agent(
-    cluster: Cluster, agent: AgentPod, questions: Mapping[str, str], within: timedelta = WITHIN
+    cluster: Cluster, agent: AgentPod, commands: Mapping[str, str], within: timedelta = WITHIN
 ) -> dict[str, Answer]:
-    """Ask a cilium pod several things in one exec.
+    """Run named shell commands in an agent pod with a single exec, and return their results by name.
 
-    Args:
-        cluster: where it is.
-        agent: the pod.
-        questions: shell commands by name; nothing in them comes from outside unquoted.
-        within: for all of them together.
+    The caller must quote external values in the commands. The timeout applies to the entire batch.
 
     Raises:
-        ProbeError: the pod could not be asked, or has no such tool.
+        ProbeError: the exec failed, its output is incomplete, or the pod has no Cilium CLI.
     """
-    script = _PRELUDE + "".join(f"ask {name} {command}\n" for name, command in questions.items())
+    script = _PRELUDE + "".join(f"query {name} {command}\n" for name, command in commands.items())
     metadata = agent.pod["metadata"]
     completed = cluster.exec(
         metadata["namespace"], metadata["name"], ["/bin/sh", "-c", script], within=within, container=CONTAINER
     )
-    answers = read_answers(completed.stdout.decode("utf-8", "replace"))
-    if missing := questions.keys() - answers.keys():
-        said = completed.stderr[-300:].decode("utf-8", "replace").strip()
+    outputs = read_answers(completed.stdout.decode("utf-8", "replace"))
+    if missing := commands.keys() - outputs.keys():
+        stderr = completed.stderr[-300:].decode("utf-8", "replace").strip()
         raise ExecFailed(
-            f"{cluster.region}/{metadata['name']}: no answer to {', '.join(sorted(missing))}, "
-            f"the shell ended with {completed.exit_code}: {said or 'it said nothing'}"
+            f"{cluster.region}/{metadata['name']}: no result for {', '.join(sorted(missing))}; "
+            f"the shell exited with code {completed.exit_code}: {stderr or 'no error output'}"
         )
-    return answers
+    return outputs
 
 
-def read_answers(told: str) -> dict[str, Answer]:
-    """The answers of one exec, by the names of the questions."""
-    return {name: Answer(int(code), text, error.strip()) for name, text, code, error in _ANSWER.findall(told)}
+def read_answers(output: str) -> dict[str, Answer]:
+    """Split the framed output of an exec into results by command name."""
+    return {name: Answer(int(code), text, error.strip()) for name, text, code, error in _ANSWER.findall(output)}
 
 
 def ask_agents(
-    mesh: Mesh, agents: list[AgentPod], questions: Mapping[str, str], read: Callable[[dict[str, Answer]], T]
+    mesh: Mesh, agents: list[AgentPod], commands: Mapping[str, str], read: Callable[[dict[str, Answer]], T]
 ) -> list[tuple[AgentPod, T | ProbeError]]:
-    """Ask all these pods the same things, one exec each.
+    """Run the same commands in all agents, with one exec each.
 
-    Answers are long, and there is one for each node: each is read as soon as it is there, and only what `read` makes of
-    it is kept.
+    The output can be large, so each agent's results are passed to `read` on arrival and then discarded.
     """
     return mesh.each(
-        agents, lambda agent: agent.region, lambda cluster, agent: read(ask_agent(cluster, agent, questions))
+        agents, lambda agent: agent.region, lambda cluster, agent: read(ask_agent(cluster, agent, commands))
     )

@@ -1,4 +1,4 @@
-"""What runs Cilium in every cluster: workloads, the agents' own words, and how every node forwards."""
+"""Collect Cilium workloads, agent health and each node's datapath settings."""
 
 from __future__ import annotations
 
@@ -25,35 +25,35 @@ WELL = ("Ok", "Disabled")
 FOREIGN_DEVICE = re.compile(
     r"flannel[.-]|cni0$|cbr0$|cali|vxlan\.calico$|vxlan-v6\.calico$|tunl0$|weave|kube-bridge$|antrea-|ovn|ovs-system$"
 )
-"""Devices that another CNI makes. A `tunl0` that is down is only the kernel's, which makes one in every namespace."""
+"""Interfaces of other CNI plugins. `tunl0` counts only if it is up: the kernel creates one in every namespace."""
 
 
 def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
-    """Read workloads and settings through the API, ask every agent, and read the devices through the nodes' probes."""
+    """Read workloads and cilium-config, each agent's status, and interfaces from each node's probe pod."""
     components: list[Component] = []
-    configured: dict[str, dict[str, str]] = {}
+    configs: dict[str, dict[str, str]] = {}
     gaps: list[Gap] = []
-    for region, seen in mesh.each_region(_observe):
-        if isinstance(seen, ProbeError):
-            gaps.append(Gap(region, "Cilium's components", str(seen)))
+    for region, result in mesh.each_region(_observe):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap(region, "Cilium's components", str(result)))
         else:
-            workloads, configured[region] = seen
+            workloads, configs[region] = result
             components += workloads
     links: defaultdict[tuple[str, str], list[Link]] = defaultdict(list)
     kernels = observe_kernels(mesh, probe_set, table=MAIN_TABLE)
     for link in kernels.links:
         links[link.region, link.node].append(link)
-    agents, unasked = all_agents(mesh, "the agents' state")
+    agents, agent_gaps = all_agents(mesh, "agent status")
     datapaths: list[Datapath] = []
-    for agent, status in ask_agents(mesh, agents, STATUS, lambda told: told["status"].read(parse_status)):
+    for agent, status in ask_agents(mesh, agents, STATUS, lambda outputs: outputs["status"].read(parse_status)):
         if isinstance(status, ProbeError):
-            gaps.append(Gap(agent.region, f"node {agent.node}: the agent's state", str(status)))
+            gaps.append(Gap(agent.region, f"node {agent.node}: agent status", str(status)))
             continue
         components.append(read_agent(agent, status))
         devices = links.get((agent.region, agent.node))
-        if devices and agent.region in configured:
-            datapaths.append(read_datapath(agent, status, configured[agent.region], devices))
-    return Components(tuple(components), tuple(datapaths), (*gaps, *unasked, *kernels.gaps))
+        if devices and agent.region in configs:
+            datapaths.append(read_datapath(agent, status, configs[agent.region], devices))
+    return Components(tuple(components), tuple(datapaths), (*gaps, *agent_gaps, *kernels.gaps))
 
 
 def _observe(cluster: Cluster) -> tuple[list[Component], dict[str, str]]:
@@ -62,26 +62,26 @@ def _observe(cluster: Cluster) -> tuple[list[Component], dict[str, str]]:
 
 
 def read_agent(agent: AgentPod, status: AgentStatus) -> Component:
-    """What an agent says of itself. A background task that fails is told, but only its state says that it is unwell."""
-    told = [f"{status.state}: {status.message}", *status.failing]
-    image = next((image_tag(each["image"]) for each in agent.pod["spec"]["containers"]), "")
+    """Convert an agent's status. Failing controllers appear in the message but do not make it unhealthy."""
+    messages = [f"{status.state}: {status.message}", *status.failing]
+    image = next((image_tag(container["image"]) for container in agent.pod["spec"]["containers"]), "")
     return Component(
         region=agent.region,
         name=f"cilium-agent on {agent.node}",
         healthy=status.state in WELL,
         version=status.version or image.removeprefix("v"),
-        message="; ".join(told),
+        message="; ".join(messages),
     )
 
 
-def read_datapath(agent: AgentPod, status: AgentStatus, configured: dict[str, str], links: Sequence[Link]) -> Datapath:
-    """How a node forwards: by the agent's word, where it gives one (from 1.16 on), else by its cluster's settings.
+def read_datapath(agent: AgentPod, status: AgentStatus, config: dict[str, str], links: Sequence[Link]) -> Datapath:
+    """Derive a node's datapath from the agent's status (1.16 and later), or else from cilium-config.
 
-    The tunnel's port, and its VNI where it is fixed, are those of the device that is there.
+    The UDP port and the VNI come from the tunnel interface.
     """
-    set_to = encapsulation_of(configured)
-    routing = status.routing or ("native" if set_to == "none" else "tunnel")
-    encapsulation = "none" if routing == "native" else status.encapsulation or set_to
+    configured_mode = encapsulation_of(config)
+    routing = status.routing or ("native" if configured_mode == "none" else "tunnel")
+    encapsulation = "none" if routing == "native" else status.encapsulation or configured_mode
     device = next((link for link in links if link.name == f"cilium_{encapsulation}"), None)
     return Datapath(
         region=agent.region,
@@ -97,5 +97,5 @@ def read_datapath(agent: AgentPod, status: AgentStatus, configured: dict[str, st
 
 
 def foreign(links: Iterable[Link]) -> Iterable[str]:
-    """The devices that another CNI has made."""
+    """Return the names of the interfaces that belong to other CNI plugins."""
     return (link.name for link in links if FOREIGN_DEVICE.match(link.name) and (link.up or link.name != "tunl0"))

@@ -1,4 +1,4 @@
-"""What the clusters were told about each other: their identity in the mesh, and where their DNS asks."""
+"""Read each Cilium cluster's name, id and DNS forwarding rules."""
 
 from __future__ import annotations
 
@@ -14,48 +14,43 @@ from probes.runtime.probe_pods import ProbeSet
 
 STATUS = {"status": '"$cilium" status -o json'}
 ASKED_AT_MOST = 3
-"""Agents of a region, until one answers."""
 
 
 def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration:
-    """Read cilium-config, ask an agent of each region whether it runs by it, and read where DNS asks."""
+    """Read the configured cluster name and id, those of a running agent if they differ, and DNS forwarding rules."""
     identities: list[ClusterIdentity] = []
     gaps: list[Gap] = []
-    for region, seen in mesh.each_region(_identities):
-        if isinstance(seen, ProbeError):
-            gaps.append(Gap(region, "identity in the mesh", str(seen)))
+    for region, result in mesh.each_region(_identities):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap(region, "cluster name and id", str(result)))
         else:
-            identities += seen
+            identities += result
     forwards, dns_gaps = observe_forwards(mesh)
     return MeshConfiguration(tuple(identities), dns_forwards=forwards, gaps=(*gaps, *dns_gaps))
 
 
 def _identities(cluster: Cluster) -> list[ClusterIdentity]:
     configured = read_identity(cluster.region, config_map(cluster, CILIUM_CONFIG))
-    told = _first_status(cluster)
-    running = configured if told is None else running_identity(configured, told)
+    status = _first_status(cluster)
+    running = configured if status is None else running_identity(configured, status)
     return [configured] if running == configured else [configured, running]
 
 
 def _first_status(cluster: Cluster) -> AgentStatus | None:
-    """What an agent says that answers: one that is ill need not be the first to be asked. None where none runs.
-
-    Raises:
-        ProbeError: those that were asked do not answer.
-    """
-    problem = None
+    """Return the status of the first agent that responds, or None without agents. Raises ProbeError if all fail."""
+    last_error = None
     for agent in agents_of(cluster)[:ASKED_AT_MOST]:
         try:
             return ask_agent(cluster, agent, STATUS)["status"].read(parse_status)
         except ProbeError as error:
-            problem = error
-    if problem is not None:
-        raise problem
+            last_error = error
+    if last_error is not None:
+        raise last_error
     return None
 
 
 def read_identity(region: str, config: dict[str, str]) -> ClusterIdentity:
-    """What cilium-config says; the defaults are id 0 and the name "default"."""
+    """Return the cluster id and name in cilium-config, which default to 0 and "default"."""
     return ClusterIdentity(
         region=region,
         cluster_id=int(config.get("cluster-id") or 0),
@@ -63,10 +58,10 @@ def read_identity(region: str, config: dict[str, str]) -> ClusterIdentity:
     )
 
 
-def running_identity(configured: ClusterIdentity, told: AgentStatus) -> ClusterIdentity:
-    """What an agent says, who reads its settings at its start only; what it does not say is as configured."""
+def running_identity(configured: ClusterIdentity, status: AgentStatus) -> ClusterIdentity:
+    """Override the configured id and name with those of an agent, which reads cilium-config only at startup."""
     return ClusterIdentity(
         region=configured.region,
-        cluster_id=configured.cluster_id if told.cluster_id is None else told.cluster_id,
-        cluster_name=told.cluster or configured.cluster_name,
+        cluster_id=configured.cluster_id if status.cluster_id is None else status.cluster_id,
+        cluster_name=status.cluster or configured.cluster_name,
     )

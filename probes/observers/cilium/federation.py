@@ -1,9 +1,7 @@
-"""Cluster Mesh: what agents know of other clusters, how they were told to reach their stores, and who gets in there.
+"""Observe Cilium Cluster Mesh: remote cluster connections, synchronized state, kvstore access and global Services.
 
-Every agent is asked once for all it knows, and so is KVStoreMesh where there is one. One agent of each region then uses
-the stores of the others as it is meant to, and as it must not; a probe in each region knocks at their doors as a
-stranger (`probes.observers.cilium.kvstore`), and connects to a service that spans them
-(`probes.observers.control_plane.global_service`).
+Every agent and KVStoreMesh replica is queried. One agent and one probe pod per region then test access to the remote
+kvstores and load balancing across clusters.
 """
 
 from __future__ import annotations
@@ -52,7 +50,7 @@ QUESTIONS = {
 
 @dataclass
 class _Seen:
-    """What the agents have said; what they have not is a gap."""
+    """The facts and gaps collected from agents so far."""
 
     remotes: list[RemoteCluster] = field(default_factory=list)
     settings: dict[StoreSetting, None] = field(default_factory=dict)
@@ -65,99 +63,100 @@ class _Seen:
     bits: int = IDENTITY_BITS
 
     def read(
-        self, agent: AgentPod, part: str, what: str, answer: Answer, parse: Callable[[str], tuple[T, ...]]
+        self, agent: AgentPod, part: str, subject: str, answer: Answer, parse: Callable[[str], tuple[T, ...]]
     ) -> tuple[T, ...]:
-        """The parsed answer; nothing, and a gap in that part of the facts, when it cannot be had."""
+        """Parse a command's output. On failure, record a gap for the `Federation` field `part` and return ()."""
         try:
             return answer.read(parse)
         except ProbeError as error:
-            self.gaps.append(Gap(agent.region, f"node {agent.node}: {what}", str(error), (part,)))
+            self.gaps.append(Gap(agent.region, f"node {agent.node}: {subject}", str(error), (part,)))
             return ()
 
 
 def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
-    """Ask every agent, then try the stores."""
-    plan, seen = mesh.fleet.plan, _Seen()
-    ours = declare_service(mesh, probe_set, GLOBAL)
-    agents, unasked = all_agents(mesh, "what agents know of other clusters")
-    seen.gaps += unasked
-    awake: list[AgentPod] = []
-    for agent, told in ask_agents(mesh, agents, QUESTIONS, dict):
-        if isinstance(told, ProbeError):
-            seen.gaps.append(Gap(agent.region, f"node {agent.node}: what its agent knows", str(told)))
+    """Query every agent, then test the kvstores and a global Service."""
+    plan, facts = mesh.fleet.plan, _Seen()
+    test_service = declare_service(mesh, probe_set, GLOBAL)
+    agents, agent_gaps = all_agents(mesh, "Cluster Mesh state")
+    facts.gaps += agent_gaps
+    responsive: list[AgentPod] = []
+    for agent, outputs in ask_agents(mesh, agents, QUESTIONS, dict):
+        if isinstance(outputs, ProbeError):
+            facts.gaps.append(Gap(agent.region, f"node {agent.node}: Cluster Mesh state", str(outputs)))
         else:
-            awake.append(agent)
-            _take(seen, plan, agent, told)
-    spokesmen = {agent.region: agent for agent in reversed(awake)}
-    copies = {(remote.region, remote.remote) for remote in seen.remotes if remote.cached}
-    readers = observe_readers(mesh, tuple(seen.settings), seen.files, copies)
-    asked = {(agent.region, agent.node) for agent in awake}
-    sources = [pod for pod in probe_set.on_pods() if (pod.region, pod.node) in asked]
-    with ThreadPoolExecutor(max_workers=2) as beside:
-        compared = beside.submit(missing_identities, plan, seen.listings, lambda: _list_identities(mesh, awake))
-        tried = beside.submit(try_service, mesh, probe_set, ours, sources, seen.remotes)
-        stores = observe_stores(mesh, probe_set, spokesmen, readers.settings, seen.bits)
-        services, untold = observe_services(mesh, spokesmen, seen.nodes)
-        balance, untried = tried.result()
-    withdraw_service(mesh, ours)
-    missing = compared.result()
+            responsive.append(agent)
+            _take(facts, plan, agent, outputs)
+    agent_by_region = {agent.region: agent for agent in reversed(responsive)}
+    cached = {(remote.region, remote.remote) for remote in facts.remotes if remote.cached}
+    clients = observe_readers(mesh, tuple(facts.settings), facts.files, cached)
+    queried = {(agent.region, agent.node) for agent in responsive}
+    sources = [pod for pod in probe_set.on_pods() if (pod.region, pod.node) in queried]
+    with ThreadPoolExecutor(max_workers=2) as executor:
+        identity_future = executor.submit(
+            missing_identities, plan, facts.listings, lambda: _list_identities(mesh, responsive)
+        )
+        balance_future = executor.submit(try_service, mesh, probe_set, test_service, sources, facts.remotes)
+        kvstores = observe_stores(mesh, probe_set, agent_by_region, clients.settings, facts.bits)
+        services, service_gaps = observe_services(mesh, agent_by_region, facts.nodes)
+        balance, balance_gaps = balance_future.result()
+    withdraw_service(mesh, test_service)
+    missing = identity_future.result()
     return Federation(
-        remotes=(*seen.remotes, *(remote_cluster(region, None, one) for region, one in readers.remotes)),
-        settings=tuple(setting.fact for setting in readers.settings),
-        certificates=stores.certificates,
-        trials=stores.trials,
-        connects=stores.connects,
-        contents=stores.contents,
-        nodes=tuple(seen.nodes),
+        remotes=(*facts.remotes, *(remote_cluster(region, None, entry) for region, entry in clients.remotes)),
+        settings=tuple(setting.fact for setting in clients.settings),
+        certificates=kvstores.certificates,
+        trials=kvstores.trials,
+        connects=kvstores.connects,
+        contents=kvstores.contents,
+        nodes=tuple(facts.nodes),
         identities=tuple(
-            replace(one, missing=missing.get((one.region, one.node, one.cluster))) for one in seen.identities
+            replace(entry, missing=missing.get((entry.region, entry.node, entry.cluster))) for entry in facts.identities
         ),
-        health=tuple(seen.health),
+        health=tuple(facts.health),
         services=tuple(services),
         balance=tuple(balance),
-        gaps=(*seen.gaps, *readers.gaps, *stores.gaps, *untold, *untried),
+        gaps=(*facts.gaps, *clients.gaps, *kvstores.gaps, *service_gaps, *balance_gaps),
     )
 
 
 def _list_identities(mesh: Mesh, agents: list[AgentPod]) -> Listings:
-    question = {"identities": QUESTIONS["identities"]}
-    results = ask_agents(mesh, agents, question, lambda output: output["identities"].read(parse_identities))
+    commands = {"identities": QUESTIONS["identities"]}
+    results = ask_agents(mesh, agents, commands, lambda output: output["identities"].read(parse_identities))
     return {(agent.region, agent.node): listed for agent, listed in results if not isinstance(listed, ProbeError)}
 
 
-def _take(seen: _Seen, plan: Plan, agent: AgentPod, told: Mapping[str, Answer]) -> None:
-    """Add what one agent has said."""
+def _take(facts: _Seen, plan: Plan, agent: AgentPod, outputs: Mapping[str, Answer]) -> None:
     region, node = agent.region, agent.node
-    status = seen.read(agent, "remotes", "connections", told["status"], lambda text: (parse_status(text),))
-    seen.remotes += (remote_cluster(region, node, remote) for one in status for remote in one.remotes)
-    nodes = seen.read(agent, "nodes", "known nodes", told["nodes"], parse_nodes)
-    seen.nodes += (known_node(region, node, one) for one in nodes)
-    identities = seen.read(agent, "identities", "known identities", told["identities"], parse_identities)
-    seen.bits = next((one.identity_bits for one in status), seen.bits)
-    seen.listings[region, node] = identities
-    seen.identities += known_identities(plan, region, node, identities, seen.bits)
-    health = seen.read(agent, "health", "node health", told["health"], parse_health)
-    seen.health += (node_health(region, node, one) for one in health)
-    settings = seen.read(
-        agent, "settings", "settings for other clusters", told["settings"], lambda text: read_settings(agent, text)
+    status = facts.read(agent, "remotes", "connections", outputs["status"], lambda text: (parse_status(text),))
+    facts.remotes += (remote_cluster(region, node, remote) for entry in status for remote in entry.remotes)
+    nodes = facts.read(agent, "nodes", "node list", outputs["nodes"], parse_nodes)
+    facts.nodes += (known_node(region, node, entry) for entry in nodes)
+    identities = facts.read(agent, "identities", "identity list", outputs["identities"], parse_identities)
+    facts.bits = next((entry.identity_bits for entry in status), facts.bits)
+    facts.listings[region, node] = identities
+    facts.identities += known_identities(plan, region, node, identities, facts.bits)
+    health = facts.read(agent, "health", "node health", outputs["health"], parse_health)
+    facts.health += (node_health(region, node, entry) for entry in health)
+    settings = facts.read(
+        agent, "settings", "remote configurations", outputs["settings"], lambda text: read_settings(agent, text)
     )
-    seen.settings |= dict.fromkeys(settings)
-    seen.files.setdefault(region, read_files(told["settings"].text))
+    facts.settings |= dict.fromkeys(settings)
+    facts.files.setdefault(region, read_files(outputs["settings"].text))
 
 
 def lost_clusters(cluster: Cluster, observer: ProbePod) -> set[str]:
-    """The clusters whose stores the agent of a probe's node has not read; "anybody" when it knows of none at all.
+    """Return the remote clusters that are not ready or synchronized on the observer's node. Raises ProbeError.
 
-    Raises ProbeError.
+    An agent without remote clusters yields a placeholder, so that it does not appear synchronized.
     """
-    question = {"status": QUESTIONS["status"]}
-    status = ask_agent(cluster, agent_on(cluster, observer.node), question)["status"].read(parse_status)
-    lost = {remote.name for remote in status.remotes if not (remote.ready and remote.synced is not False)}
-    return lost if status.remotes else {"anybody"}
+    commands = {"status": QUESTIONS["status"]}
+    status = ask_agent(cluster, agent_on(cluster, observer.node), commands)["status"].read(parse_status)
+    unsynced = {remote.name for remote in status.remotes if not (remote.ready and remote.synced is not False)}
+    return unsynced if status.remotes else {"all remote clusters"}
 
 
 def remote_cluster(region: str, node: str | None, remote: RemoteStatus) -> RemoteCluster:
-    """A connection to another cluster: an agent's, or the whole cluster's."""
+    """Convert a connection's status. `node` is None for KVStoreMesh."""
     return RemoteCluster(
         region=region,
         node=node,
@@ -176,29 +175,21 @@ def remote_cluster(region: str, node: str | None, remote: RemoteStatus) -> Remot
 
 
 def known_node(region: str, node: str, listed: ListedNode) -> KnownNode:
-    """An entry of an agent's list of nodes."""
+    """Convert an entry of an agent's node list."""
     return KnownNode(region, node, listed.cluster, listed.name, listed.address, listed.pod_cidrs)
 
 
 def known_identities(
     plan: Plan, region: str, node: str, identities: Iterable[ListedIdentity], bits: int
 ) -> Iterable[KnownIdentity]:
-    """An agent's identities by the cluster that they name; those that name none are Cilium's own.
-
-    Args:
-        plan: says which cluster has which id.
-        region: the agent's.
-        node: the agent's.
-        identities: what it listed.
-        bits: how many bits of an identity are its cluster's own.
-    """
-    ids = {mesh_name(one): int(one.cluster_id) for one in plan.regions if one.cluster_id}
-    named = [(one.cluster, one.number >> bits) for one in identities if one.cluster is not None]
-    foreign = Counter(cluster for cluster, number in named if cluster in ids and number != ids[cluster])
-    for cluster, count in Counter(cluster for cluster, _ in named).items():
-        yield KnownIdentity(region, node, cluster, count, foreign[cluster])
+    """Count an agent's identities per cluster, without reserved and node-local ones. For `bits`, see IDENTITY_BITS."""
+    ids = {mesh_name(planned): int(planned.cluster_id) for planned in plan.regions if planned.cluster_id}
+    owners = [(entry.cluster, entry.number >> bits) for entry in identities if entry.cluster is not None]
+    out_of_range = Counter(cluster for cluster, number in owners if cluster in ids and number != ids[cluster])
+    for cluster, count in Counter(cluster for cluster, _ in owners).items():
+        yield KnownIdentity(region, node, cluster, count, out_of_range[cluster])
 
 
 def node_health(region: str, node: str, probed: ProbedNode) -> NodeHealth:
-    """What an agent's health probe found."""
+    """Convert a cilium-health result."""
     return NodeHealth(region, node, probed.cluster, probed.name, probed.reachable, probed.problem)

@@ -1,8 +1,7 @@
-"""What every node does with a packet: its kernel's routes, and the tunnel map behind `cilium_host`.
+"""Build each Cilium node's effective FIB from its kernel routes and BPF maps.
 
-The kernel has a route for every other node's block, and all lead to `cilium_host`; where packets really go is decided
-by Cilium's maps. The facts say the latter: a block is forwarded to a node, by the tunnel device, if the maps say so,
-and not at all if they do not, whatever the kernel's table says.
+Kernel routes for other nodes' pod CIDRs all point to `cilium_host`, where the tunnel map and the ipcache select the
+destination. Those routes are therefore replaced by the map entries: a CIDR that is in neither map has no route.
 """
 
 from __future__ import annotations
@@ -33,38 +32,35 @@ $1 ~ /\/32$/ {
   split($1, byte, /[.\/]/)
   block = int((((byte[1] * 256 + byte[2]) * 256 + byte[3]) * 256 + byte[4]) / %d)
 }
-match($0, /tunnelendpoint=[0-9.]+/) && !told[block, substr($0, RSTART, RLENGTH)]++
+match($0, /tunnelendpoint=[0-9.]+/) && !seen[block, substr($0, RSTART, RLENGTH)]++
 """
-"""Of the addresses of a block that are sent to the same node, the first: one shows where they go as well as all do."""
+"""An awk filter that keeps one ipcache entry per block and tunnel endpoint. %d is the number of addresses per block."""
 
 
 def observe_forwarding(mesh: Mesh, probe_set: ProbeSet) -> Forwarding:
-    """Read the main tables of the kernels through the probes on the hosts, and the maps in the cilium pods."""
+    """Read the main routing tables from the host-network probe pods and the BPF maps from the agents."""
     kernels = observe_kernels(mesh, probe_set, table=MAIN_TABLE)
     agents, gaps = all_agents(mesh, "tunnel maps")
-    own: dict[tuple[str, str], list[FibRoute]] = {}
+    kernel_routes: dict[tuple[str, str], list[FibRoute]] = {}
     for route in kernels.routes:
-        own.setdefault((route.region, route.node), []).append(route)
+        kernel_routes.setdefault((route.region, route.node), []).append(route)
     routes: list[FibRoute] = []
     plan = mesh.fleet.plan
     for agent, tunnels in ask_agents(mesh, agents, map_questions(plan), partial(read_tunnels, plan)):
         if isinstance(tunnels, ProbeError):
             gaps.append(Gap(agent.region, f"node {agent.node}: tunnel map", str(tunnels)))
         else:
-            routes += forwarded(plan, agent, own.get((agent.region, agent.node), ()), tunnels)
+            routes += forwarded(plan, agent, kernel_routes.get((agent.region, agent.node), ()), tunnels)
     return replace(kernels, routes=tuple(routes), gaps=(*kernels.gaps, *gaps))
 
 
 def tunnelled_prefixes(cluster: Cluster, observer: ProbePod, plan: Plan) -> set[IPv4Network]:
-    """The blocks that a probe's node sends on into tunnels. Raises ProbeError."""
+    """Return the prefixes that have a tunnel endpoint on the observer's node. Raises ProbeError."""
     return set(read_tunnels(plan, ask_agent(cluster, agent_on(cluster, observer.node), map_questions(plan))))
 
 
 def map_questions(plan: Plan) -> dict[str, str]:
-    """Ask an agent where it sends packets.
-
-    The ipcache has all pods of the mesh, on every node: what all nodes told of them would grow with nodes times pods.
-    """
+    """Return the commands for `read_tunnels`. Unfiltered ipcache output would grow as nodes times pods."""
     smallest = 1 << 32 - max(region.block_size for region in plan.regions)
     return {
         "nodes": '"$cilium" node list -o json',
@@ -73,44 +69,44 @@ def map_questions(plan: Plan) -> dict[str, str]:
     }
 
 
-def read_tunnels(plan: Plan, told: Mapping[str, Answer]) -> dict[IPv4Network, IPv4Address]:
-    """Where packets are sent to, encapsulated, by prefix.
+def read_tunnels(plan: Plan, outputs: Mapping[str, Answer]) -> dict[IPv4Network, IPv4Address]:
+    """Return the tunnel endpoint of each prefix.
 
-    Up to 1.17 the tunnel map says that for blocks, later the ipcache does. What the ipcache says of single addresses
-    goes first in the data path; it is kept where it differs from what is said of the block around.
+    Pod CIDRs are in the tunnel map up to 1.17 and in the ipcache since. A /32 in the ipcache takes precedence in the
+    datapath, so it is included if its endpoint differs from that of the enclosing CIDR.
 
     Raises:
-        ExecFailed: an answer is not understood.
+        ExecFailed: a command failed or its output is unrecognized.
     """
-    ipcache = [entry for entry in told["ipcache"].read(parse_ipcache) if entry.tunnel and not entry.cluster_id]
-    found = {entry.prefix: entry.tunnel for entry in ipcache if entry.prefix.prefixlen < 32 and entry.tunnel}
-    # From 1.18 on there is no such map and no such command. Its usage follows the complaint.
-    tunnels = told["tunnels"]
-    if not (tunnels.exit_code and (found or "unknown" in tunnels.error + tunnels.text)):
-        lengths = known_lengths(told["nodes"].read(parse_nodes))
-        for first, endpoint in tunnels.read(parse_tunnels).items():
-            found[IPv4Network((first, lengths.get(first) or planned_length(plan, first)))] = endpoint
-    return found | dict(deviating(ipcache, found))
+    ipcache = [entry for entry in outputs["ipcache"].read(parse_ipcache) if entry.tunnel and not entry.cluster_id]
+    endpoints = {entry.prefix: entry.tunnel for entry in ipcache if entry.prefix.prefixlen < 32 and entry.tunnel}
+    # 1.18 removed the map and its command. Search the full output, because the usage text follows the error.
+    tunnels = outputs["tunnels"]
+    if not (tunnels.exit_code and (endpoints or "unknown" in tunnels.error + tunnels.text)):
+        lengths = known_lengths(outputs["nodes"].read(parse_nodes))
+        for network, endpoint in tunnels.read(parse_tunnels).items():
+            endpoints[IPv4Network((network, lengths.get(network) or planned_length(plan, network)))] = endpoint
+    return endpoints | dict(deviating(ipcache, endpoints))
 
 
 def known_lengths(nodes: Iterable[ListedNode]) -> dict[IPv4Address, int]:
-    """Prefix lengths of the nodes' blocks, by first address."""
+    """Return the prefix lengths of the nodes' pod CIDRs by network address."""
     return {cidr.network_address: cidr.prefixlen for node in nodes for cidr in node.pod_cidrs}
 
 
 def planned_length(plan: Plan, address: IPv4Address) -> int:
-    """The length of a block that no node owns any more: that of its cluster's."""
+    """Return the planned prefix length for a stale block that belongs to no node."""
     return next((region.block_size for region in plan.regions if address in region.pod_cidr), 32)
 
 
 def deviating(
     ipcache: Iterable[IpcacheEntry], blocks: Mapping[IPv4Network, IPv4Address]
 ) -> Iterable[tuple[IPv4Network, IPv4Address]]:
-    """Single addresses that are sent elsewhere than the block around them."""
-    around = PrefixTable(blocks.items())
+    """Yield the /32 entries whose tunnel endpoint differs from that of the enclosing block."""
+    table = PrefixTable(blocks.items())
     for entry in ipcache:
         if entry.prefix.prefixlen == 32 and entry.tunnel:
-            block = around.longest(entry.prefix)
+            block = table.longest(entry.prefix)
             if block and entry.tunnel not in block:
                 yield entry.prefix, entry.tunnel
 
@@ -118,10 +114,7 @@ def deviating(
 def forwarded(
     plan: Plan, agent: AgentPod, kernel: Iterable[FibRoute], tunnels: Mapping[IPv4Network, IPv4Address]
 ) -> Iterable[FibRoute]:
-    """The routes of a node as packets meet them: the maps' first, then the kernel's own.
-
-    A kernel route that hands a foreign block to Cilium is not one of its own: the maps decide what becomes of it.
-    """
+    """Yield a node's routes from the BPF maps, followed by the kernel routes that the maps do not replace."""
     device = TUNNEL_DEVICES.get(plan.encapsulation, "cilium_vxlan")
     for prefix, endpoint in tunnels.items():
         yield FibRoute(
@@ -137,7 +130,7 @@ def forwarded(
 
 
 def handed_over(route: FibRoute) -> bool:
-    """Whether the kernel gives this prefix to Cilium, and it is not the node's own block: that holds the router."""
+    """Return whether a route passes a remote CIDR to `cilium_host`. The local pod CIDR contains the gateway."""
     return any(
         device == HOST_DEVICE and gateway is not None and gateway not in route.prefix
         for gateway, device in route.gateways

@@ -1,7 +1,7 @@
-"""Which security identities have not reached an agent (NET-ROUTE-020).
+"""Find security identities that have not propagated to a Cilium agent (NET-ROUTE-020).
 
-Agents are not queried at the same instant, and identities come and go with workloads. So an identity counts as missing
-only if it is missing in every reading for the whole convergence budget.
+Agents are not queried simultaneously, and identities change with workloads. An identity is therefore missing only if it
+is absent from every sample throughout the convergence budget.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Missing: TypeAlias = dict[tuple[str, str, str], tuple[int, ...]]
 
 
 def missing_identities(plan: Plan, first: Listings, list_again: Callable[[], Listings]) -> Missing:
-    """What each agent persistently lacks; no entry where a reading of it, or of the allocating cluster, failed."""
+    """Return the identities that each agent persistently lacks; no entry if it or the owning cluster is unreadable."""
     missing = _compare(plan, first)
 
     def confirm() -> Missing:
@@ -35,7 +35,7 @@ def missing_identities(plan: Plan, first: Listings, list_again: Callable[[], Lis
         return missing
 
     if any(missing.values()):
-        poll(confirm, until=lambda found: not any(found.values()), within=plan.budgets.convergence)
+        poll(confirm, until=lambda result: not any(result.values()), within=plan.budgets.convergence)
     return missing
 
 
@@ -44,11 +44,13 @@ def _compare(plan: Plan, listings: Listings) -> Missing:
     missing: Missing = {}
     for region in plan.regions:
         cluster = mesh_name(region)
-        known = {agent: {one.number for one in listed if one.cluster == cluster} for agent, listed in listings.items()}
-        own = [numbers for agent, numbers in known.items() if agent[0] == region.name and numbers]
-        votes = Counter(number for numbers in own for number in numbers)
-        allocated = {number for number, agents in votes.items() if 2 * agents >= len(own)}
+        known = {
+            agent: {item.number for item in listed if item.cluster == cluster} for agent, listed in listings.items()
+        }
+        local = [numbers for agent, numbers in known.items() if agent[0] == region.name and numbers]
+        votes = Counter(number for numbers in local for number in numbers)
+        allocated = {number for number, agents in votes.items() if 2 * agents >= len(local)}
         for agent, numbers in known.items():
-            if own and numbers:
+            if local and numbers:
                 missing[*agent, cluster] = tuple(sorted(allocated - numbers))
     return missing

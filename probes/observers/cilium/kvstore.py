@@ -1,7 +1,6 @@
-"""The stores of other clusters: used as an agent may and may not, and knocked at as a stranger.
+"""Test access to remote Cluster Mesh kvstores, with an agent's credentials and as an unauthorized client.
 
-Nothing is changed in a store: a key of our own is written where that is let through, and removed again. Of what a store
-holds only is kept how much of it belongs to which cluster.
+The write test uses a random key and deletes it if the write succeeds. Only entry counts are kept of a kvstore's data.
 """
 
 from __future__ import annotations
@@ -34,6 +33,7 @@ from kube.errors import ProbeError
 from probes.observers.cilium.api import AgentPod, Answer, ask_agent
 from probes.observers.cilium.settings import StoreSetting
 from probes.observers.control_plane.tcp_connect import Place, observe_knocks
+from probes.observers.observer import joined
 from probes.observers.tls.handshakes import (
     ClientCredential,
     Door,
@@ -53,17 +53,17 @@ ANSWER_WITHIN_S = 8
 OVERHEAD = timedelta(seconds=10)
 STRANGERS = (Credential.NONE, Credential.FOREIGN, Credential.PLAIN)
 REFUSALS = ("permission denied", "permissiondenied", "unauthenticated", "authentication failed")
-"""How etcd words it when a user it knows may not do a thing, or when it knows no such user."""
+"""Lowercase substrings of etcd's authentication and authorization errors."""
 
 MISSING_KEY = "is not found"
 TRIAL_KEY = "cilium/meshproof/"
 HELD = {"state": "cilium/state/", "cache": "cilium/cache/", "config": "cilium/cluster-config/"}
-"""What is counted. From 1.16 on, other clusters may not see all of it; `state` they must."""
+"""The key prefixes to count. Since 1.16, only `state` is certain to be readable by remote clusters."""
 
 
 @dataclass(frozen=True)
 class StoreFacts:
-    """What the stores showed."""
+    """The fields of `Federation` that the kvstore tests fill."""
 
     certificates: tuple[StoreCertificate, ...] = ()
     trials: tuple[AccessTrial, ...] = ()
@@ -74,13 +74,7 @@ class StoreFacts:
 
 @dataclass(frozen=True)
 class _Target:
-    """A store, as one cluster was told to reach it.
-
-    Attributes:
-        region: the region whose store it is.
-        setting: how it is reached.
-        counted: its content is to be counted on the way.
-    """
+    """The kvstore of `region` as configured in another cluster, which also counts its entries if `counted` is set."""
 
     region: str
     setting: StoreSetting
@@ -88,44 +82,32 @@ class _Target:
 
 
 def observe_stores(
-    mesh: Mesh, probe_set: ProbeSet, spokesmen: Mapping[str, AgentPod], settings: Sequence[StoreSetting], bits: int
+    mesh: Mesh, probe_set: ProbeSet, agents: Mapping[str, AgentPod], settings: Sequence[StoreSetting], bits: int
 ) -> StoreFacts:
-    """Use the stores and knock at them.
+    """Test every configured remote kvstore from one agent and the probe pods of each region.
 
-    Args:
-        mesh: the clusters.
-        probe_set: the probes.
-        spokesmen: an agent of each region that answers.
-        settings: what all agents were told.
-        bits: how many bits of an identity are its cluster's own.
+    `bits` is the width of the cluster-local part of an identity.
     """
     targets = _targets(mesh.fleet.plan, settings)
-    with ThreadPoolExecutor(max_workers=1) as beside:  # where a store is lost, both wait until that is certain
-        used = beside.submit(_use, mesh, spokesmen, targets, bits)
-        parts = (*_knock(mesh, probe_set, targets), used.result())
-    return StoreFacts(
-        certificates=tuple(one for part in parts for one in part.certificates),
-        trials=tuple(one for part in parts for one in part.trials),
-        connects=tuple(one for part in parts for one in part.connects),
-        contents=tuple(one for part in parts for one in part.contents),
-        gaps=tuple(one for part in parts for one in part.gaps),
-    )
+    with ThreadPoolExecutor(max_workers=1) as executor:  # overlaps the timeouts if a kvstore is unreachable
+        access_future = executor.submit(_use, mesh, agents, targets, bits)
+        return joined(StoreFacts, (*_knock(mesh, probe_set, targets), access_future.result()))
 
 
 def _targets(plan: Plan, settings: Sequence[StoreSetting]) -> dict[str, list[_Target]]:
-    """The stores that each region was told of. One region of all counts what a store holds."""
-    found: dict[str, list[_Target]] = {}
+    """Group the kvstores by connecting region. Only the first region counts a kvstore's entries."""
+    targets: dict[str, list[_Target]] = {}
     counted: set[str] = set()
     for setting in settings:
         region = region_of(plan, setting)
         if region is not None and region != setting.fact.region:
-            found.setdefault(setting.fact.region, []).append(_Target(region, setting, region not in counted))
+            targets.setdefault(setting.fact.region, []).append(_Target(region, setting, region not in counted))
             counted.add(region)
-    return found
+    return targets
 
 
 def region_of(plan: Plan, setting: StoreSetting) -> str | None:
-    """Whose store it is: by the name that it is configured under, else by where its addresses are."""
+    """Return a kvstore's region by its configured cluster name, or else by the node CIDR of its addresses."""
     named = regions_by_mesh_name(plan).get(setting.fact.remote)
     if named is not None:
         return named.name
@@ -134,129 +116,119 @@ def region_of(plan: Plan, setting: StoreSetting) -> str | None:
     return next(owners, None)
 
 
-# --- as an agent ----------------------------------------------------------------------------------------------------
+# --- with an agent's credentials ------------------------------------------------------------------------------------
 
 
-def _use(mesh: Mesh, spokesmen: Mapping[str, AgentPod], targets: Mapping[str, list[_Target]], bits: int) -> StoreFacts:
-    """Read and write with the credentials that each region was given."""
+def _use(mesh: Mesh, agents: Mapping[str, AgentPod], targets: Mapping[str, list[_Target]], bits: int) -> StoreFacts:
     trials: list[AccessTrial] = []
     contents: list[StoreContent] = []
     gaps: list[Gap] = []
     key = TRIAL_KEY + secrets.token_hex(8)
 
-    def ask(cluster: Cluster, region: str) -> list[dict[str, Answer]]:
-        """One exec for all stores, and one more for those that answer: never one for each pair of regions."""
-        agent, settings = spokesmen[region], [target.setting for target in targets[region]]
-        first = [{"read": read_question(setting)} if setting.file else {} for setting in settings]
-        told = ask_of_each(cluster, agent, settings, first)
-        further = [
+    def query(cluster: Cluster, region: str) -> list[dict[str, Answer]]:
+        """Use two execs per region: one reads from all kvstores, and one tests those that responded."""
+        agent, settings = agents[region], [target.setting for target in targets[region]]
+        reads = [{"read": read_question(setting)} if setting.file else {} for setting in settings]
+        outputs = ask_of_each(cluster, agent, settings, reads)
+        follow_ups = [
             further_questions(target.setting, key, counted=target.counted)
-            if "read" in answers and read_trial(answers["read"])[0] is not None
+            if "read" in results and read_trial(results["read"])[0] is not None
             else {}
-            for target, answers in zip(targets[region], told, strict=True)
+            for target, results in zip(targets[region], outputs, strict=True)
         ]
-        return [one | more for one, more in zip(told, ask_of_each(cluster, agent, settings, further), strict=True)]
+        return [
+            read | rest for read, rest in zip(outputs, ask_of_each(cluster, agent, settings, follow_ups), strict=True)
+        ]
 
-    for region, answers in mesh.each([region for region in targets if region in spokesmen], str, ask):
-        for number, target in enumerate(targets[region]):
-            told = answers if isinstance(answers, ProbeError) else answers[number]
-            if isinstance(told, ProbeError) or not told:
-                error = str(told or "the credentials for it are in no agent's pod")
-                gaps.append(Gap(region, f"the store of {target.region}", error, ("trials", "contents")))
+    for region, results in mesh.each([region for region in targets if region in agents], str, query):
+        for index, target in enumerate(targets[region]):
+            outputs = results if isinstance(results, ProbeError) else results[index]
+            if isinstance(outputs, ProbeError) or not outputs:
+                error = str(outputs or "no agent pod has its client certificate")
+                gaps.append(Gap(region, f"the kvstore of {target.region}", error, ("trials", "contents")))
                 continue
             for access in (Access.READ, Access.WRITE):
-                allowed, words = read_trial(told.get(access.value, told["read"]))
-                trials.append(AccessTrial(target.region, region, Credential.REMOTE, access, allowed, words))
+                allowed, detail = read_trial(outputs.get(access.value, outputs["read"]))
+                trials.append(AccessTrial(target.region, region, Credential.REMOTE, access, allowed, detail))
             if target.counted:
                 try:
-                    contents += counted_content(mesh.fleet.plan, target.region, told, bits)
+                    contents += counted_content(mesh.fleet.plan, target.region, outputs, bits)
                 except ProbeError as error:
-                    what = f"what its store holds, seen from {region}"
-                    gaps.append(Gap(target.region, what, str(error), ("contents",)))
+                    subject = f"kvstore contents, read from {region}"
+                    gaps.append(Gap(target.region, subject, str(error), ("contents",)))
     return StoreFacts(trials=tuple(trials), contents=tuple(contents), gaps=tuple(gaps))
 
 
 def ask_of_each(
-    cluster: Cluster, agent: AgentPod, settings: Sequence[StoreSetting], questions: Sequence[Mapping[str, str]]
+    cluster: Cluster, agent: AgentPod, settings: Sequence[StoreSetting], commands: Sequence[Mapping[str, str]]
 ) -> list[dict[str, Answer]]:
-    """Ask an agent something of each of these stores, or nothing, in one exec. Raises ProbeError."""
-    every = {
-        f"{number}.{name}": command
-        for number, (setting, asked) in enumerate(zip(settings, questions, strict=True))
-        if asked
-        for name, command in with_settings(setting, asked).items()
+    """Run each kvstore's commands, if any, in a single exec; return the results in order. Raises ProbeError."""
+    batch = {
+        f"{index}.{name}": command
+        for index, (setting, group) in enumerate(zip(settings, commands, strict=True))
+        if group
+        for name, command in with_settings(setting, group).items()
     }
-    told = ask_agent(cluster, agent, every, patience(len(every))) if every else {}
-    return [{name: told[f"{number}.{name}"] for name in asked} for number, asked in enumerate(questions)]
+    outputs = ask_agent(cluster, agent, batch, patience(len(batch))) if batch else {}
+    return [{name: outputs[f"{index}.{name}"] for name in group} for index, group in enumerate(commands)]
 
 
-def patience(questions: int) -> timedelta:
-    """How long an agent may take for so many questions, even when the store does not answer it."""
-    return OVERHEAD + questions * timedelta(seconds=ANSWER_WITHIN_S)
+def patience(command_count: int) -> timedelta:
+    """Return an exec timeout that allows every command to time out."""
+    return OVERHEAD + command_count * timedelta(seconds=ANSWER_WITHIN_S)
 
 
-def _asked(words: str, setting: StoreSetting) -> str:
-    """A command of the agent's for a store, which ends in time."""
-    store = shlex.quote(f"etcd.config={setting.file}")
-    return f"timeout {ANSWER_WITHIN_S} {words} --kvstore etcd --kvstore-opt {store}"
+def _asked(command: str, setting: StoreSetting) -> str:
+    option = shlex.quote(f"etcd.config={setting.file}")
+    return f"timeout {ANSWER_WITHIN_S} {command} --kvstore etcd --kvstore-opt {option}"
 
 
-def with_settings(setting: StoreSetting, questions: Mapping[str, str]) -> Mapping[str, str]:
-    """The questions, and around them what makes the store's settings and removes them, where the pod has none."""
+def with_settings(setting: StoreSetting, commands: Mapping[str, str]) -> Mapping[str, str]:
+    """Add commands that create and remove a temporary etcd configuration file, if the pod needs one."""
     if not setting.content:
-        return questions
+        return commands
     file = shlex.quote(setting.file)
-    made = f"umask 077; printf %s {shlex.quote(setting.content)} >{file}"
-    return {"made": f"sh -c {shlex.quote(made)}", **questions, "removed": f"rm -f {file}"}
+    create = f"umask 077; printf %s {shlex.quote(setting.content)} >{file}"
+    return {"setup": f"sh -c {shlex.quote(create)}", **commands, "cleanup": f"rm -f {file}"}
 
 
 def read_question(setting: StoreSetting) -> str:
-    """Ask for what the store says of its own cluster."""
+    """Build the command that reads the remote cluster's configuration key."""
     return _asked(f'"$cilium" kvstore get {shlex.quote(f"cilium/cluster-config/{setting.fact.remote}")}', setting)
 
 
 def further_questions(setting: StoreSetting, key: str, *, counted: bool) -> dict[str, str]:
-    """What an agent does with a store that answers.
-
-    Args:
-        setting: how the store is reached.
-        key: a key of our own, which is removed if it could be written.
-        counted: read what the store holds too.
-    """
-    written = _asked(f'"$0" kvstore set --key {key} --value meshproof', setting)
-    removed = _asked(f'"$0" kvstore delete {key}', setting)
-    questions = {"write": f'sh -c {shlex.quote(f"{written} && {removed} >/dev/null")} "$cilium"'}
+    """Build the commands that write and delete `key` and, if `counted`, list the kvstore's entries."""
+    write = _asked(f'"$0" kvstore set --key {key} --value meshproof', setting)
+    delete = _asked(f'"$0" kvstore delete {key}', setting)
+    commands = {"write": f'sh -c {shlex.quote(f"{write} && {delete} >/dev/null")} "$cilium"'}
     if counted:
-        for what, prefix in HELD.items():
-            questions[what] = _asked(f'"$cilium" kvstore get --recursive {prefix} -o json', setting)
-    return questions
+        for name, prefix in HELD.items():
+            commands[name] = _asked(f'"$cilium" kvstore get --recursive {prefix} -o json', setting)
+    return commands
 
 
 def read_trial(answer: Answer) -> tuple[bool | None, str]:
-    """Whether a store let a command through; None when it was not the store that refused it."""
+    """Return (allowed, detail). `allowed` is None if the command failed for a reason other than a denial."""
     if answer.exit_code == 0:
-        return True, "done"
-    words = answer.words
-    if MISSING_KEY in words:
-        return True, words
-    return (False if any(refusal in words.lower() for refusal in REFUSALS) else None), words
+        return True, "succeeded"
+    detail = answer.words
+    if MISSING_KEY in detail:
+        return True, detail
+    return (False if any(denial in detail.lower() for denial in REFUSALS) else None), detail
 
 
-def counted_content(plan: Plan, region: str, told: Mapping[str, Answer], bits: int) -> Iterable[StoreContent]:
-    """How much of what a store holds belongs to which cluster.
-
-    Raises:
-        ProbeError: what other clusters must be able to read could not be read.
-    """
-    if "state" not in told:
-        raise ProbeError(f"the store does not answer: {told['read'].words}")
-    names = {int(one.cluster_id): mesh_name(one) for one in plan.regions if one.cluster_id}
+def counted_content(plan: Plan, region: str, outputs: Mapping[str, Answer], bits: int) -> Iterable[StoreContent]:
+    """Count a kvstore's entries by owning cluster. Raises ProbeError if `cilium/state/` could not be read."""
+    if "state" not in outputs:
+        raise ProbeError(f"the kvstore does not respond: {outputs['read'].words}")
+    names = {int(planned.cluster_id): mesh_name(planned) for planned in plan.regions if planned.cluster_id}
     count = partial(count_store, identity_bits=bits)
-    entries: list[StoreEntries] = list(told["state"].read(count))
-    for what in ("cache", "config"):
-        answer = told[what]
-        if answer.exit_code == 0:
-            entries += answer.read(count)
+    entries: list[StoreEntries] = list(outputs["state"].read(count))
+    for name in ("cache", "config"):
+        output = outputs[name]
+        if output.exit_code == 0:
+            entries += output.read(count)
     return [
         StoreContent(region, owner, entry.kind, entry.entries, entry.cached)
         for entry in entries
@@ -264,62 +236,61 @@ def counted_content(plan: Plan, region: str, told: Mapping[str, Answer], bits: i
     ]
 
 
-# --- as a stranger --------------------------------------------------------------------------------------------------
+# --- as an unauthorized client --------------------------------------------------------------------------------------
 
 
 def _knock(mesh: Mesh, probe_set: ProbeSet, targets: Mapping[str, list[_Target]]) -> tuple[StoreFacts, ...]:
-    """Connect from every node to every address of every store, then try the doors from one place in each region."""
-    places = {region: _places(found) for region, found in targets.items()}
-    knocks, gaps = observe_knocks(mesh, probe_set, places)
-    return StoreFacts(connects=knocks, gaps=gaps), _try_doors(mesh, probe_set, targets, knocks)
+    """Connect from every node to every kvstore address, then run the TLS probes from one pod per region."""
+    endpoints = {region: _places(kvstores) for region, kvstores in targets.items()}
+    connects, gaps = observe_knocks(mesh, probe_set, endpoints)
+    return StoreFacts(connects=connects, gaps=gaps), _try_doors(mesh, probe_set, targets, connects)
 
 
 def _places(targets: Iterable[_Target]) -> list[Place]:
-    """Where a region was told to find stores."""
     facts = (target.setting.fact for target in targets)
     return list(dict.fromkeys(Place(fact.remote, address, fact.port) for fact in facts for address in fact.addresses))
 
 
 def _try_doors(
-    mesh: Mesh, probe_set: ProbeSet, targets: Mapping[str, list[_Target]], knocks: Iterable[StoreKnock]
+    mesh: Mesh, probe_set: ProbeSet, targets: Mapping[str, list[_Target]], connects: Iterable[StoreKnock]
 ) -> StoreFacts:
-    """Come without a certificate, with a foreign one and without TLS: from a node of each region, else from a pod."""
-    probers: dict[str, ProbePod] = {}
+    """Connect without a certificate, with an untrusted one and in plaintext, preferably from a node."""
+    sources: dict[str, ProbePod] = {}
     for pod in (*probe_set.on_hosts(), *probe_set.on_pods()):
         if pod.region in targets:
-            probers.setdefault(pod.region, pod)
-    opened = {(knock.node, knock.address, knock.port) for knock in knocks if knock.outcome is ProbeOutcome.OPEN}
-    foreign = throwaway_credential("remote")
+            sources.setdefault(pod.region, pod)
+    opened = {(probe.node, probe.address, probe.port) for probe in connects if probe.outcome is ProbeOutcome.OPEN}
+    untrusted = throwaway_credential("remote")
     certificates: list[StoreCertificate] = []
     trials: list[AccessTrial] = []
     gaps: list[Gap] = []
 
     def attempt(cluster: Cluster, pod: ProbePod) -> list[tuple[_Target, Credential, dict[str, Any]]]:
-        tried = [
-            (target, stranger, _door(target, address, stranger, foreign))
+        attempts = [
+            (target, kind, _door(target, address, kind, untrusted))
             for target, address in _open_targets(pod, targets[pod.region], opened)
-            for stranger in STRANGERS
+            for kind in STRANGERS
         ]
-        operation = tls_operation([door for _, _, door in tried])
-        answers = ask_probe(cluster, pod, operation, within=WITHIN)["targets"]
-        return [(target, stranger, answer) for (target, stranger, _), answer in zip(tried, answers, strict=True)]
+        operation = tls_operation([tls_target for _, _, tls_target in attempts])
+        handshakes = ask_probe(cluster, pod, operation, within=WITHIN)["targets"]
+        return [(target, kind, handshake) for (target, kind, _), handshake in zip(attempts, handshakes, strict=True)]
 
-    for pod, seen in mesh.each(probers.values(), lambda pod: pod.region, attempt):
-        if isinstance(seen, ProbeError):
-            gaps.append(Gap(pod.region, "doors of other clusters' stores", str(seen), ("trials", "certificates")))
+    for pod, result in mesh.each(sources.values(), lambda pod: pod.region, attempt):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap(pod.region, "TLS probes of remote kvstores", str(result), ("trials", "certificates")))
             continue
-        for target, stranger, answer in seen:
-            allowed, words = let_in(answer)
-            trials.append(AccessTrial(target.region, pod.region, stranger, Access.CONNECT, allowed, words))
-            if stranger is Credential.NONE:
-                certificates.append(shown_certificate(target.region, target.setting, answer))
+        for target, kind, handshake in result:
+            allowed, detail = let_in(handshake)
+            trials.append(AccessTrial(target.region, pod.region, kind, Access.CONNECT, allowed, detail))
+            if kind is Credential.NONE:
+                certificates.append(shown_certificate(target.region, target.setting, handshake))
     return StoreFacts(certificates=tuple(certificates), trials=tuple(trials), gaps=tuple(gaps))
 
 
 def _open_targets(
     pod: ProbePod, targets: Iterable[_Target], opened: set[tuple[str, IPv4Address, int]]
 ) -> Iterable[tuple[_Target, IPv4Address]]:
-    """Each store once, at its first address; from a node, at the first that is open from there."""
+    """Yield one address per kvstore: the first or, for a host-network pod, the first that its node can reach."""
     reached: set[str] = set()
     for target in targets:
         fact = target.setting.fact
@@ -329,25 +300,25 @@ def _open_targets(
                 yield target, address
 
 
-def _door(target: _Target, address: IPv4Address, stranger: Credential, foreign: ClientCredential) -> Door:
+def _door(target: _Target, address: IPv4Address, kind: Credential, untrusted: ClientCredential) -> Door:
     fact = target.setting.fact
-    plain = stranger is Credential.PLAIN
-    return Door(address, fact.port, fact.host, plain, foreign if stranger is Credential.FOREIGN else None)
+    plain = kind is Credential.PLAIN
+    return Door(address, fact.port, fact.host, plain, untrusted if kind is Credential.FOREIGN else None)
 
 
 def shown_certificate(region: str, setting: StoreSetting, answer: dict[str, Any]) -> StoreCertificate:
-    """What a store's certificate is worth to the cluster that has these settings."""
+    """Verify the certificate in a TLS probe result against the CAs and host name of a remote configuration."""
     host, seen_from = setting.fact.host, setting.fact.region
     if setting.authorities is None:
-        return StoreCertificate(region, seen_from, host, (), None, "what it is verified by was not seen")
+        return StoreCertificate(region, seen_from, host, (), None, "the trusted CA certificates could not be read")
     der = base64.b64decode(answer.get("certificate") or "")
     if not der:
-        problem = answer.get("alert") or answer.get("detail") or "no certificate was shown"
+        problem = answer.get("alert") or answer.get("detail") or "no certificate was presented"
         return StoreCertificate(region, seen_from, host, (), None, str(problem))
     try:
-        seen = read_certificate(der, host, load_certificates(setting.authorities), presented_chain(answer))
+        result = read_certificate(der, host, load_certificates(setting.authorities), presented_chain(answer))
     except ValueError as error:
-        return StoreCertificate(region, seen_from, host, (), False, f"it is no certificate: {error}")
+        return StoreCertificate(region, seen_from, host, (), False, f"malformed certificate: {error}")
     return StoreCertificate(
-        region, seen_from, host, seen.names, seen.verified, seen.problem, seen.issuer, seen.not_after
+        region, seen_from, host, result.names, result.verified, result.problem, result.issuer, result.not_after
     )

@@ -1,8 +1,7 @@
-"""KVStoreMesh, the default since Cilium 1.16: each cluster copies the others' stores into its own, for its agents.
+"""Read the remote cluster connections and configuration of KVStoreMesh, which is the default since Cilium 1.16.
 
-The agents are then told to find all other clusters in their own cluster's store. Where the others' stores are, and
-whether they are reached, only the container `kvstoremesh` beside the own store knows. Its image has no shell, so it is
-asked by its own command.
+KVStoreMesh caches remote kvstores in the local one, to which agents then connect. The real remote endpoints and their
+state are available only from the `kvstoremesh` container, whose image has no shell.
 """
 
 from __future__ import annotations
@@ -32,22 +31,22 @@ CONTAINER = "kvstoremesh"
 COMMAND = ("/usr/bin/clustermesh-apiserver", "kvstoremesh-dbg")
 OVERHEAD = timedelta(seconds=10)
 REPORT_WITHIN = timedelta(seconds=6)
-"""For each store that does not answer: the command gives it up after five seconds."""
+"""Per remote cluster; `troubleshoot` waits 5 s for an unresponsive kvstore."""
 
 _OWN_STORE = re.compile(r"clustermesh-apiserver\.[^.]+\.svc(\..+)?")
-"""The name of the own cluster's store, as a Service."""
+"""The Service name of the local kvstore."""
 
 _SETTINGS = ("settings", "certificates", "trials", "connects", "contents")
-"""What cannot be known of a cluster without its KVStoreMesh's settings."""
+"""The fields of `Federation` that depend on the KVStoreMesh configuration."""
 
 
 @dataclass(frozen=True)
 class Readers:
-    """Who reads the stores of other clusters, and how.
+    """The clients that connect directly to remote kvstores.
 
     Attributes:
-        settings: how the stores are reached: by KVStoreMesh where there is one, else by the agents.
-        remotes: the connections of the regions' KVStoreMesh.
+        settings: the configurations of KVStoreMesh where it is used, otherwise those of the agents.
+        remotes: (region, status) of each KVStoreMesh connection.
     """
 
     settings: tuple[StoreSetting, ...]
@@ -59,65 +58,69 @@ def observe_readers(
     mesh: Mesh,
     settings: Sequence[StoreSetting],
     files: Mapping[str, Mapping[str, str]],
-    copies: Collection[tuple[str, str]] = (),
+    cached_remotes: Collection[tuple[str, str]] = (),
 ) -> Readers:
-    """Ask every KVStoreMesh that the agents' settings lead to.
+    """Replace agent configurations that point to a cache with those of the region's KVStoreMesh.
 
     Args:
         mesh: the clusters.
-        settings: what the agents were told.
-        files: what lies beside the settings in an agent's pod, by region and name: the certificates in it.
-        copies: regions, and clusters of whose store an agent there says that it reads a copy. Agents say so when they
-            are connected, wherever the copy is.
+        settings: the agents' remote cluster configurations.
+        files: the contents of an agent's clustermesh directory, by region and file name.
+        cached_remotes: (region, remote cluster) of connections that agents report as cached. These identify a cache in
+            an external etcd.
     """
     names = {region.name: mesh_name(region) for region in mesh.fleet.plan.regions}
     cached = {
-        one for one in settings if _OWN_STORE.fullmatch(one.fact.host) or (one.fact.region, one.fact.remote) in copies
+        config
+        for config in settings
+        if _OWN_STORE.fullmatch(config.fact.host) or (config.fact.region, config.fact.remote) in cached_remotes
     }
-    regions = sorted({one.fact.region for one in cached if one.fact.remote != names[one.fact.region]})
-    found = dict.fromkeys(one for one in settings if one not in cached)
+    regions = sorted({config.fact.region for config in cached if config.fact.remote != names[config.fact.region]})
+    direct = dict.fromkeys(config for config in settings if config not in cached)
     remotes: list[tuple[str, RemoteStatus]] = []
     gaps: list[Gap] = []
     pods: list[tuple[str, KubeObject]] = []
-    for region, listed in mesh.each(regions, str, lambda cluster, _: cilium_pods(cluster, SELECTOR)):
-        if isinstance(listed, ProbeError) or not listed:
-            gaps.append(_unheard(region, str(listed or "no pod of clustermesh-apiserver runs there")))
+    for region, replicas in mesh.each(regions, str, lambda cluster, _: cilium_pods(cluster, SELECTOR)):
+        if isinstance(replicas, ProbeError) or not replicas:
+            gaps.append(_unheard(region, str(replicas or "no running clustermesh-apiserver pod")))
         else:
-            pods += ((region, pod) for pod in listed)
-    for (region, pod), told in mesh.each(pods, lambda item: item[0], lambda cluster, item: _ask(cluster, item[1])):
-        if isinstance(told, ProbeError):
-            gaps.append(_unheard(region, str(told)))
+            pods += ((region, pod) for pod in replicas)
+    for (region, pod), result in mesh.each(pods, lambda item: item[0], lambda cluster, item: _ask(cluster, item[1])):
+        if isinstance(result, ProbeError):
+            gaps.append(_unheard(region, str(result)))
             continue
-        connections, reports = told
+        connections, reports = result
         remotes += ((region, connection) for connection in connections)
         for report in reports:
-            reached = tuple(_settings(region, report, pod, files.get(region, {}), mesh.run_id))
-            if problem := report.problem or ("" if reached else "no endpoint was told"):
-                gaps.append(Gap(region, f"KVStoreMesh's settings for {report.remote}", problem, _SETTINGS))
+            upstream = tuple(_settings(region, report, pod, files.get(region, {}), mesh.run_id))
+            if problem := report.problem or ("" if upstream else "no endpoint reported"):
+                gaps.append(Gap(region, f"KVStoreMesh configuration for {report.remote}", problem, _SETTINGS))
             else:
-                found |= dict.fromkeys(reached)
-    return Readers(tuple(found), tuple(remotes), tuple(gaps))
+                direct |= dict.fromkeys(upstream)
+    return Readers(tuple(direct), tuple(remotes), tuple(gaps))
 
 
 def _unheard(region: str, reason: str) -> Gap:
-    what = "KVStoreMesh, through which its agents know the other clusters"
-    return Gap(region, what, reason, ("remotes", *_SETTINGS))
+    return Gap(region, "KVStoreMesh", reason, ("remotes", *_SETTINGS))
 
 
 def _ask(cluster: Cluster, pod: KubeObject) -> tuple[tuple[RemoteStatus, ...], tuple[StoreReport, ...]]:
-    """Its connections, and how it was told to make them. Raises ProbeError."""
     metadata = pod["metadata"]
 
-    def ask(within: timedelta, *arguments: str) -> Answer:
+    def run(timeout: timedelta, *arguments: str) -> Answer:
         command = [*COMMAND, *arguments]
-        done = cluster.exec(metadata["namespace"], metadata["name"], command, within=within, container=CONTAINER)
-        return Answer(done.exit_code, done.stdout.decode("utf-8", "replace"), done.stderr.decode("utf-8", "replace"))
+        completed = cluster.exec(metadata["namespace"], metadata["name"], command, within=timeout, container=CONTAINER)
+        return Answer(
+            completed.exit_code,
+            completed.stdout.decode("utf-8", "replace"),
+            completed.stderr.decode("utf-8", "replace"),
+        )
 
-    connections = ask(OVERHEAD, "status", "-o", "json").read(parse_remotes)
-    patience = OVERHEAD + len(connections) * REPORT_WITHIN
-    reports = ask(patience, "troubleshoot").read(parse_report)
+    connections = run(OVERHEAD, "status", "-o", "json").read(parse_remotes)
+    report_timeout = OVERHEAD + len(connections) * REPORT_WITHIN
+    reports = run(report_timeout, "troubleshoot").read(parse_report)
     # The image has no shell that could mark the end of the output.
-    if missing := sorted({each.name for each in connections} - {each.remote for each in reports}):
+    if missing := sorted({entry.name for entry in connections} - {entry.remote for entry in reports}):
         raise ProbeError(f"{cluster.region}/{metadata['name']}: troubleshoot does not report on {', '.join(missing)}")
     return connections, reports
 
@@ -125,14 +128,14 @@ def _ask(cluster: Cluster, pod: KubeObject) -> tuple[tuple[RemoteStatus, ...], t
 def _settings(
     region: str, report: StoreReport, pod: KubeObject, files: Mapping[str, str], run_id: str
 ) -> Iterable[StoreSetting]:
-    """The settings, such that an agent can act on them.
+    """Convert a report to configurations that an agent can use.
 
-    Agents have the same certificates as KVStoreMesh, unless it was given some for one cluster alone. Those are known by
-    their serial numbers only: nobody can use them, or verify by them, from outside.
+    The report identifies certificates by serial number only, so they are looked up among the agent's files. Per-cluster
+    certificates that only KVStoreMesh mounts cannot be used for access tests or verification.
     """
-    certificates = {one.serial_number: (name, one) for name, text in files.items() for one in _certificates(text)}
-    trusted = [certificates[number][1] for number in sorted(report.authorities & certificates.keys())]
-    own = next((certificates[number][0] for number in report.certificates & certificates.keys()), None)
+    certificates = {cert.serial_number: (name, cert) for name, text in files.items() for cert in _certificates(text)}
+    trusted = [certificates[serial][1] for serial in sorted(report.authorities & certificates.keys())]
+    client_file = next((certificates[serial][0] for serial in report.certificates & certificates.keys()), None)
     for endpoint, resolved in report.endpoints:
         host, port, addresses = place_of(endpoint, host_aliases(pod))
         fact = RemoteSetting(
@@ -146,9 +149,9 @@ def _settings(
         )
         yield StoreSetting(
             fact,
-            f"/tmp/meshproof-{run_id}-{report.remote}" if own else "",  # noqa: S108 - in the agent's pod
-            "".join(one.public_bytes(Encoding.PEM).decode("ascii") for one in trusted) or None,
-            _client_settings(fact, own) if own else "",
+            f"/tmp/meshproof-{run_id}-{report.remote}" if client_file else "",  # noqa: S108 - in the agent's pod
+            "".join(cert.public_bytes(Encoding.PEM).decode("ascii") for cert in trusted) or None,
+            _client_settings(fact, client_file) if client_file else "",
         )
 
 
@@ -156,19 +159,19 @@ def _certificates(text: str) -> list[Certificate]:
     try:
         return load_certificates(text)
     except ValueError:
-        return []  # a garbled file is not what KVStoreMesh uses
+        return []  # KVStoreMesh cannot be using a malformed file
 
 
 def _client_settings(fact: RemoteSetting, certificate: str) -> str:
-    """An etcd client's settings for the store at its addresses: the agent's pod does not know its name.
+    """Build an etcd client configuration with IP endpoints, because the agent's pod cannot resolve the host name.
 
-    So the store's certificate cannot be verified on this way; it is at the store's doors.
+    This rules out server verification here; the TLS probes verify the certificate instead.
     """
-    places = [str(address) for address in fact.addresses] or [fact.host]
+    hosts = [str(address) for address in fact.addresses] or [fact.host]
     file = f"{FOLDER}/{certificate}"
     return json.dumps(
         {
-            "endpoints": [f"https://{place}:{fact.port}" for place in places],
+            "endpoints": [f"https://{host}:{fact.port}" for host in hosts],
             "cert-file": file,
             "key-file": file.removesuffix(".crt") + ".key",
             "insecure-skip-tls-verify": True,

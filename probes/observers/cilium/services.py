@@ -1,4 +1,4 @@
-"""Global services: which there are, and whose backends agents know."""
+"""Observe Cilium global Services and their backends in the agents' load balancers."""
 
 from __future__ import annotations
 
@@ -23,73 +23,72 @@ from probes.runtime.probe_pods import ProbePod
 SERVICES = {"services": '"$cilium" service list -o json'}
 GLOBAL_ANNOTATIONS = ("service.cilium.io/global", "io.cilium/global-service")
 SHARED_ANNOTATIONS = ("service.cilium.io/shared", "io.cilium/shared-service")
-"""Their names of today, and those up to 1.12."""
+"""The current annotation, followed by the one used up to 1.12."""
 
 CACHE_TTL = "clustermesh-cache-ttl"
-"""After how long agents give up the backends of a cluster whose store is lost; since 1.19, and off by default."""
+"""How long agents keep the backends of a disconnected cluster. Added in 1.19; by default they never expire."""
 
 
 def observe_services(
     mesh: Mesh, agents: Mapping[str, AgentPod], nodes: Iterable[KnownNode]
 ) -> tuple[list[GlobalService], list[Gap]]:
-    """The services that somebody has declared global, and their backends as one agent of the region has them."""
-    blocks = _by_region(nodes)
-    found: list[GlobalService] = []
+    """List each region's global Services, except the test Service, with the backends that one agent reports."""
+    region_nodes = _by_region(nodes)
+    services: list[GlobalService] = []
     gaps: list[Gap] = []
 
-    def look(cluster: Cluster) -> list[GlobalService]:
+    def observe(cluster: Cluster) -> list[GlobalService]:
         declared = [
-            one
-            for one in cluster.items("/api/v1/services")
-            if annotated(one, GLOBAL_ANNOTATIONS, "false") and OWNED not in (one["metadata"].get("labels") or {})
+            item
+            for item in cluster.items("/api/v1/services")
+            if annotated(item, GLOBAL_ANNOTATIONS, "false") and OWNED not in (item["metadata"].get("labels") or {})
         ]
         if not declared or cluster.region not in agents:
             return []
-        told = ask_agent(cluster, agents[cluster.region], SERVICES)["services"].read(parse_services)
-        forgets = re.search("[1-9]", config_map(cluster, CILIUM_CONFIG).get(CACHE_TTL, "0s"))
-        seen = global_services(cluster.region, declared, told, blocks[cluster.region])
-        return [replace(service, keeps_lost=not forgets) for service in seen]
+        entries = ask_agent(cluster, agents[cluster.region], SERVICES)["services"].read(parse_services)
+        has_ttl = re.search("[1-9]", config_map(cluster, CILIUM_CONFIG).get(CACHE_TTL, "0s"))
+        result = global_services(cluster.region, declared, entries, region_nodes[cluster.region])
+        return [replace(service, keeps_lost=not has_ttl) for service in result]
 
-    for region, seen in mesh.each_region(look):
-        if isinstance(seen, ProbeError):
-            gaps.append(Gap(region, "global services", str(seen), ("services",)))
+    for region, result in mesh.each_region(observe):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap(region, "global services", str(result), ("services",)))
         else:
-            found += seen
-    return found, gaps
+            services += result
+    return services, gaps
 
 
-def annotated(found: KubeObject, names: Iterable[str], default: str) -> bool:
-    """Whether one of these annotations says "true"; `default` where there is none."""
-    annotations = found["metadata"].get("annotations") or {}
+def annotated(service: KubeObject, names: Iterable[str], default: str) -> bool:
+    """Return whether the first of these annotations that is present, or else `default`, is "true"."""
+    annotations = service["metadata"].get("annotations") or {}
     return str(next((annotations[name] for name in names if name in annotations), default)) == "true"
 
 
 def global_services(
-    region: str, declared: Iterable[KubeObject], told: Iterable[ListedService], nodes: Iterable[KnownNode]
+    region: str, declared: Iterable[KubeObject], entries: Iterable[ListedService], nodes: Iterable[KnownNode]
 ) -> Iterable[GlobalService]:
-    """Declared services with the clusters of their backends, which the nodes' blocks tell."""
+    """Count each Service's backends per cluster, using the nodes' pod CIDRs."""
     clusters = PrefixTable((cidr, node.cluster) for node in nodes for cidr in node.pod_cidrs)
     backends: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
-    counted: defaultdict[tuple[str, str], Counter[str]] = defaultdict(Counter)
-    for service in told:
+    counts: defaultdict[tuple[str, str], Counter[str]] = defaultdict(Counter)
+    for service in entries:
         key = service.namespace, service.name
         for address in service.backends:
-            if str(address) not in backends[key]:  # once, though the service may have several ports
+            if str(address) not in backends[key]:  # a Service is listed once per port
                 backends[key].add(str(address))
-                counted[key][next(iter(clusters.longest(address)), "")] += 1
-    for one in declared:
-        key = one["metadata"]["namespace"], one["metadata"]["name"]
+                counts[key][next(iter(clusters.longest(address)), "")] += 1
+    for item in declared:
+        key = item["metadata"]["namespace"], item["metadata"]["name"]
         yield GlobalService(
-            region, *key, tuple(sorted(counted[key].items())), annotated(one, SHARED_ANNOTATIONS, "true")
+            region, *key, tuple(sorted(counts[key].items())), annotated(item, SHARED_ANNOTATIONS, "true")
         )
 
 
 def _by_region(nodes: Iterable[KnownNode]) -> Mapping[str, list[KnownNode]]:
-    """What the agents of each region know."""
-    found: defaultdict[str, list[KnownNode]] = defaultdict(list)
+    by_region: defaultdict[str, list[KnownNode]] = defaultdict(list)
     for known in nodes:
-        found[known.region].append(known)
-    return found
+        by_region[known.region].append(known)
+    return by_region
 
 
 def _declared_global(service: KubeObject) -> list[KubeObject]:
@@ -98,10 +97,10 @@ def _declared_global(service: KubeObject) -> list[KubeObject]:
 
 
 def _known_backends(cluster: Cluster, pod: ProbePod, service: KubeObject) -> set[IPv4Address]:
-    """By the list of the agent beside the pod. Raises ProbeError."""
-    told = ask_agent(cluster, agent_on(cluster, pod.node), SERVICES)["services"].read(parse_services)
+    """Return the backends that the agent on the pod's node reports. Raises ProbeError."""
+    entries = ask_agent(cluster, agent_on(cluster, pod.node), SERVICES)["services"].read(parse_services)
     key = service["metadata"]["namespace"], service["metadata"]["name"]
-    return {address for one in told if (one.namespace, one.name) == key for address in one.backends}
+    return {address for item in entries if (item.namespace, item.name) == key for address in item.backends}
 
 
 GLOBAL = Kind(_declared_global, _known_backends)

@@ -1,7 +1,6 @@
-"""How a cluster's agents were told to reach the stores of others: the files of the Secret cilium-clustermesh.
+"""Read the remote cluster configurations from the cilium-clustermesh Secret as mounted in an agent pod.
 
-They are read in the cilium pod, where the Secret is mounted; of keys only is seen whether they are there. Where the way
-leads by a copy in the own cluster's store, `probes.observers.cilium.kvstoremesh` finds out how that is made.
+Private keys never leave the pod; only their presence is recorded.
 """
 
 from __future__ import annotations
@@ -29,20 +28,20 @@ READ_SETTINGS = (
     'if grep -q "endpoints:" "$file"; then cat "$file"; '
     'else sed -n "/BEGIN CERTIFICATE/,/END CERTIFICATE/p" "$file"; fi; done\''
 )
-"""Every file that is not empty, behind its name; of those that are no settings only the certificates in them."""
+"""Prints the name of each non-empty file, then its content if it is an etcd configuration, or else its certificates."""
 
 CREDENTIALS = {"trusted-ca-file": "ca", "cert-file": "certificate", "key-file": "key"}
 
 
 @dataclass(frozen=True)
 class StoreSetting:
-    """A setting, with what is needed to act on it.
+    """A remote cluster configuration and the data needed to connect with it.
 
     Attributes:
-        fact: what is reported of it.
-        file: the settings' file in the cilium pod; "" where no agent can act on them.
-        authorities: the certificates that the store's is checked against, PEM; None where they cannot be seen.
-        content: what that file must hold, where the pod has it only while it is needed.
+        fact: the part that is recorded.
+        file: the path of the etcd configuration in the agent pod; empty if agents lack the credentials.
+        authorities: the trusted CA certificates (PEM); None if they cannot be read.
+        content: the content of `file` if it must be created temporarily.
     """
 
     fact: RemoteSetting
@@ -51,42 +50,42 @@ class StoreSetting:
     content: str = ""
 
 
-def read_files(told: str) -> dict[str, str]:
-    """The files that READ_SETTINGS has printed, by name."""
-    return dict(part.partition("\n")[::2] for part in told.split("\x1d")[1:])
+def read_files(output: str) -> dict[str, str]:
+    """Split the output of READ_SETTINGS into {file name: content}."""
+    return dict(part.partition("\n")[::2] for part in output.split("\x1d")[1:])
 
 
-def read_settings(agent: AgentPod, told: str) -> tuple[StoreSetting, ...]:
-    """The settings for each remote cluster; a file for the cluster itself counts as none.
+def read_settings(agent: AgentPod, output: str) -> tuple[StoreSetting, ...]:
+    """Parse the output of READ_SETTINGS into one configuration per endpoint.
 
     Raises:
-        CiliumParseError: a file is not what an etcd client is configured with.
+        CiliumParseError: an etcd configuration or a CA certificate is malformed.
     """
-    files = read_files(told)
+    files = read_files(output)
     aliases = host_aliases(agent.pod)
-    found: list[StoreSetting] = []
+    configs: list[StoreSetting] = []
     for name, text in files.items():
         if "endpoints:" in text:
-            found += _settings(agent.region, name, text, files, aliases)
-    return tuple(found)
+            configs += _settings(agent.region, name, text, files, aliases)
+    return tuple(configs)
 
 
 def host_aliases(pod: KubeObject) -> dict[str, tuple[IPv4Address, ...]]:
-    """The addresses of the host names that only this pod knows."""
-    found: dict[str, tuple[IPv4Address, ...]] = {}
+    """Return the IPv4 addresses in a pod's hostAliases by host name."""
+    aliases: dict[str, tuple[IPv4Address, ...]] = {}
     for alias in pod["spec"].get("hostAliases") or ():
         if (address := read_address(alias["ip"])) is not None:
             for name in alias.get("hostnames") or ():
-                found[name] = (*found.get(name, ()), address)
-    return found
+                aliases[name] = (*aliases.get(name, ()), address)
+    return aliases
 
 
 def place_of(endpoint: str, aliases: Mapping[str, tuple[IPv4Address, ...]]) -> tuple[str, int, tuple[IPv4Address, ...]]:
-    """Host and port of an endpoint's URL, and the host's addresses as far as they are known."""
+    """Return the host, port and known addresses of an etcd endpoint URL."""
     url = urlsplit(endpoint)
     host = url.hostname or ""
-    own = read_address(host)
-    return host, url.port or 2379, (own,) if own is not None else aliases.get(host, ())
+    literal = read_address(host)
+    return host, url.port or 2379, (literal,) if literal is not None else aliases.get(host, ())
 
 
 def _settings(
@@ -94,12 +93,12 @@ def _settings(
 ) -> Iterable[StoreSetting]:
     content = _load(remote, text)
     aliases = aliases | _inline_aliases(remote, content)
-    named = {kind: PurePosixPath(str(content[key])).name for key, kind in CREDENTIALS.items() if content.get(key)}
-    authorities = files.get(named.get("ca", ""), "")
+    file_names = {kind: PurePosixPath(str(content[key])).name for key, kind in CREDENTIALS.items() if content.get(key)}
+    ca_bundle = files.get(file_names.get("ca", ""), "")
     try:
-        trusted = tuple(fingerprint(certificate) for certificate in load_certificates(authorities))
+        trusted = tuple(fingerprint(certificate) for certificate in load_certificates(ca_bundle))
     except ValueError as error:
-        raise CiliumParseError(f"{FOLDER}/{named.get('ca')}: {error}") from error
+        raise CiliumParseError(f"{FOLDER}/{file_names.get('ca')}: {error}") from error
     for endpoint in content.get("endpoints") or ():
         host, port, addresses = place_of(str(endpoint), aliases)
         yield StoreSetting(
@@ -109,11 +108,11 @@ def _settings(
                 host=host,
                 port=port,
                 addresses=addresses,
-                credentials=tuple(kind for kind, file in named.items() if file in files),
+                credentials=tuple(kind for kind, file in file_names.items() if file in files),
                 trusted=trusted,
             ),
             f"{FOLDER}/{remote}",
-            authorities,
+            ca_bundle,
         )
 
 
@@ -123,14 +122,14 @@ def _inline_aliases(name: str, content: Mapping[str, Any]) -> dict[str, tuple[IP
         aliases = content.get("cilium-host-aliases") or ()
         return {alias["hostname"]: tuple(filter(None, map(read_address, alias["ips"]))) for alias in aliases}
     except (KeyError, TypeError) as error:
-        raise CiliumParseError(f"{FOLDER}/{name}: cilium-host-aliases is no list of hostname and ips") from error
+        raise CiliumParseError(f"{FOLDER}/{name}: cilium-host-aliases is not a list of hostname and ips") from error
 
 
 def _load(name: str, text: str) -> dict[str, Any]:
     try:
         content = yaml.safe_load(text)
     except yaml.YAMLError as error:
-        raise CiliumParseError(f"{FOLDER}/{name} is no YAML: {error}") from error
+        raise CiliumParseError(f"{FOLDER}/{name} is not valid YAML: {error}") from error
     if not isinstance(content, dict):
-        raise CiliumParseError(f"{FOLDER}/{name} is no etcd client's configuration")
+        raise CiliumParseError(f"{FOLDER}/{name} is not an etcd client configuration")
     return content

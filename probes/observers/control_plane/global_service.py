@@ -1,7 +1,4 @@
-"""A service of ours that spans the clusters: it has the same name in each, and probe pods of each are behind it.
-
-What makes a service span clusters, and who knows its backends, is the CNI's business: see `Kind`.
-"""
+"""Create a temporary global Service backed by probe pods, and test load balancing across clusters."""
 
 from __future__ import annotations
 
@@ -28,18 +25,18 @@ from probes.runtime.polling import poll
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 PART = "balance"
-"""The part of the facts that gaps about our service name."""
+"""The field of `Federation` that gaps refer to."""
 
 TIMEOUT_S = 3.0
 WITHIN = timedelta(seconds=20)
 FILLED_WITHIN = timedelta(seconds=5)
-"""How long a cluster may take to know any backend, its own to begin with: else nobody there serves such a service."""
+"""If a cluster has no backend after this time, not even a local one, no controller handles the Service."""
 
 IN_FORCE_WITHIN = timedelta(seconds=3)
-"""From when backends are known until a node sends connections there."""
+"""The time allowed from the appearance of backends until the datapath uses them."""
 
 MISSED_ONCE_IN = 1e9
-"""So many times all connections may be made until chance alone leaves a cluster out."""
+"""Random backend selection misses a cluster once in this many tests."""
 
 MOST_CONNECTIONS = 4096
 
@@ -48,11 +45,11 @@ LOOK_AGAIN = wait_exponential(multiplier=0.2, max=2)
 
 @dataclass(frozen=True)
 class Kind:
-    """How a CNI has services span clusters.
+    """The CNI-specific part of a global Service.
 
     Attributes:
-        objects: what an ordinary Service has to become in each cluster; one connects to the first.
-        backends: the addresses behind such a Service, as they are known on the node of a pod. Raises ProbeError.
+        objects: converts a plain Service to the manifests to create in each cluster. Clients connect to the first.
+        backends: returns the Service's backend addresses on a pod's node. Raises ProbeError.
     """
 
     objects: Callable[[KubeObject], Sequence[KubeObject]]
@@ -61,12 +58,11 @@ class Kind:
 
 @dataclass(frozen=True)
 class OwnService:
-    """Ours.
+    """The global test Service.
 
     Attributes:
-        kind: how it comes to span the clusters.
-        objects: what it consists of in each region that has it, as the API has it; one connects to the first.
-        gaps: regions that do not have it, and why.
+        objects: the created Services by region. Clients connect to the first.
+        gaps: the regions in which creation failed.
     """
 
     kind: Kind
@@ -74,53 +70,53 @@ class OwnService:
     gaps: tuple[Gap, ...] = ()
 
     def backends(self, cluster: Cluster, source: ProbePod) -> Collection[IPv4Address]:
-        """The addresses behind it, as they are known on the node of that pod. Raises ProbeError."""
+        """Return the backend addresses on the node of `source`. Raises ProbeError."""
         return self.kind.backends(cluster, source, self.objects[source.region][0])
 
-    def connections(self, source: ProbePod, behind: Sequence[ProbePod]) -> dict[str, Any]:
-        """What a pod has to be asked so that it connects to the service often enough for the pods behind it."""
+    def connections(self, source: ProbePod, backends: Sequence[ProbePod]) -> dict[str, Any]:
+        """Build a probe batch with enough connections to the ClusterIP to reach backends in every region."""
         spec = self.objects[source.region][0]["spec"]
-        through = [spec["clusterIP"], spec["ports"][0]["port"], ""]
-        return {"kind": "tcp", "targets": [through] * connections_needed(behind), "timeout": TIMEOUT_S}
+        target = [spec["clusterIP"], spec["ports"][0]["port"], ""]
+        return {"kind": "tcp", "targets": [target] * connections_needed(backends), "timeout": TIMEOUT_S}
 
 
 def declare_service(
-    mesh: Mesh, probe_set: ProbeSet, kind: Kind, newcomers: Mapping[str, str] | None = None
+    mesh: Mesh, probe_set: ProbeSet, kind: Kind, backend_runs: Mapping[str, str] | None = None
 ) -> OwnService:
-    """Have such a service in every cluster. They take a moment to know each other's backends.
+    """Create the test Service in every cluster, without waiting for backends to propagate.
 
     Args:
-        mesh: all clusters.
-        probe_set: the probe pods that are behind it. It goes with the first of each region.
-        kind: how it comes to span the clusters.
-        newcomers: the run label of those that are behind it in their place, by region.
+        mesh: the clusters.
+        probe_set: the backends. The first pod of each region owns the Service, for garbage collection.
+        kind: the CNI-specific implementation.
+        backend_runs: by region, the run label of pods to select instead of the probe set.
     """
-    runs = newcomers or {}
-    name = pod_name(next(iter(runs.values()), probe_set.run), "everywhere", "service")
+    runs = backend_runs or {}
+    name = pod_name(next(iter(runs.values()), probe_set.run), "global", "service")
 
-    def declare(cluster: Cluster, pod: ProbePod) -> Sequence[KubeObject]:
+    def create(cluster: Cluster, pod: ProbePod) -> Sequence[KubeObject]:
         port = {"name": "tcp", "protocol": "TCP", "port": TCP_PORT, "targetPort": TCP_PORT}
         spec = {"selector": {RUN: runs.get(pod.region, probe_set.run), ROLE: "pod"}, "ports": [port]}
         plain = owned_service(cluster.get(pod_path(pod)), name, spec)
-        return [cluster.create(_services(pod.namespace), each) for each in kind.objects(plain)]
+        return [cluster.create(_services(pod.namespace), manifest) for manifest in kind.objects(plain)]
 
     objects, gaps = {}, []
-    for pod, told in mesh.each(first_pods(probe_set.on_pods()), lambda pod: pod.region, declare):
-        if isinstance(told, ProbeError):
-            gaps.append(Gap(pod.region, "a service of ours that spans clusters", str(told), (PART,)))
+    for pod, result in mesh.each(first_pods(probe_set.on_pods()), lambda pod: pod.region, create):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap(pod.region, "the global test Service", str(result), (PART,)))
         else:
-            objects[pod.region] = told
+            objects[pod.region] = result
     return OwnService(kind, objects, tuple(gaps))
 
 
 def withdraw_service(mesh: Mesh, service: OwnService) -> None:
-    """Remove it, so that it costs the clusters no more. Where that is not allowed it goes with the probe pods."""
+    """Delete the test Service. If that fails, it is garbage-collected with the probe pods."""
 
-    def withdraw(cluster: Cluster) -> None:
-        for each in service.objects.get(cluster.region, ()):
-            cluster.delete(f"{_services(each['metadata']['namespace'])}/{each['metadata']['name']}")
+    def delete(cluster: Cluster) -> None:
+        for item in service.objects.get(cluster.region, ()):
+            cluster.delete(f"{_services(item['metadata']['namespace'])}/{item['metadata']['name']}")
 
-    mesh.each_region(withdraw)
+    mesh.each_region(delete)
 
 
 def _services(namespace: str) -> str:
@@ -128,11 +124,11 @@ def _services(namespace: str) -> str:
 
 
 def first_pods(pods: Iterable[ProbePod]) -> list[ProbePod]:
-    """The first of each region."""
-    found: dict[str, ProbePod] = {}
+    """Return the first pod of each region."""
+    by_region: dict[str, ProbePod] = {}
     for pod in pods:
-        found.setdefault(pod.region, pod)
-    return list(found.values())
+        by_region.setdefault(pod.region, pod)
+    return list(by_region.values())
 
 
 def try_service(
@@ -142,33 +138,30 @@ def try_service(
     sources: Iterable[ProbePod],
     remotes: Collection[RemoteCluster],
 ) -> tuple[list[BalanceTrial], list[Gap]]:
-    """Connect to our service from one pod of each region, as soon as all backends are known on its node.
+    """Connect to the test Service from the first of `sources` in each region.
 
-    Args:
-        mesh: all clusters.
-        probe_set: the pods behind the service.
-        service: as it was declared.
-        sources: pods that may connect.
-        remotes: whom clusters are connected to: nobody learns of the others, however long one waits.
+    Each source first waits for the backends of those `remotes` that are ready on its node.
     """
     plan = mesh.fleet.plan
     names = {region: mesh_name(plan.region(region)) for region in service.objects}
     clusters = {pod.address: names[pod.region] for pod in probe_set.on_pods() if pod.region in names}
 
     def connect(cluster: Cluster, pod: ProbePod) -> BalanceTrial:
-        wanted = set(names.values()) & {names[pod.region], *followed_clusters(remotes, pod.region, pod.node)}
+        expected = set(names.values()) & {names[pod.region], *followed_clusters(remotes, pod.region, pod.node)}
 
-        def ask() -> tuple[str, ...]:
-            return tuple(sorted({clusters[each] for each in service.backends(cluster, pod) if each in clusters}))
+        def backend_clusters() -> tuple[str, ...]:
+            return tuple(sorted({clusters[ip] for ip in service.backends(cluster, pod) if ip in clusters}))
 
         def reaches_all(trial: BalanceTrial) -> bool:
-            answered = {region for region, _ in trial.answers}
-            return all(region in answered or mesh_name(plan.region(region)) not in known for region in trial.direct)
+            reached = {region for region, _ in trial.answers}
+            return all(region in reached or mesh_name(plan.region(region)) not in known for region in trial.direct)
 
-        known = poll(ask, until=bool, within=FILLED_WITHIN, wait=LOOK_AGAIN, looks=2)
+        known = poll(backend_clusters, until=bool, within=FILLED_WITHIN, wait=LOOK_AGAIN, looks=2)
         if known:
-            known = poll(ask, until=wanted.issubset, within=plan.budgets.convergence, wait=LOOK_AGAIN, looks=2)
-        # Connections that get lost can make one look outlast the time: the first alone proves nothing.
+            known = poll(
+                backend_clusters, until=expected.issubset, within=plan.budgets.convergence, wait=LOOK_AGAIN, looks=2
+            )
+        # Connection timeouts can make the first sample outlast the deadline, so allow a second one.
         return poll(
             partial(_connect, cluster, pod, service, probe_set.on_pods(), known),
             until=reaches_all,
@@ -179,47 +172,47 @@ def try_service(
 
     trials: list[BalanceTrial] = []
     gaps = list(service.gaps)
-    there = first_pods(pod for pod in sources if pod.region in service.objects)
-    for pod, told in mesh.each(there, lambda pod: pod.region, connect):
-        if isinstance(told, ProbeError):
-            gaps.append(Gap(pod.region, "connections to a service that spans clusters", str(told), (PART,)))
+    clients = first_pods(pod for pod in sources if pod.region in service.objects)
+    for pod, result in mesh.each(clients, lambda pod: pod.region, connect):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap(pod.region, "connections to the global test Service", str(result), (PART,)))
         else:
-            trials.append(told)
+            trials.append(result)
     return trials, gaps
 
 
 def _connect(
-    cluster: Cluster, source: ProbePod, service: OwnService, behind: Sequence[ProbePod], known: tuple[str, ...]
+    cluster: Cluster, source: ProbePod, service: OwnService, backends: Sequence[ProbePod], known: tuple[str, ...]
 ) -> BalanceTrial:
-    """Connect to the service often enough, and to one pod of each region without it. Raises ProbeError."""
-    peers = list({pod.region: pod for pod in behind}.values())
-    straight = {"kind": "tcp", "targets": [list(peer.control) for peer in peers], "timeout": TIMEOUT_S}
-    operation = {"op": "probe", "batches": [service.connections(source, behind), straight]}
+    """Connect to the Service and, as a control, directly to one backend per region. Raises ProbeError."""
+    peers = list({pod.region: pod for pod in backends}.values())
+    control = {"kind": "tcp", "targets": [list(peer.control) for peer in peers], "timeout": TIMEOUT_S}
+    operation = {"op": "probe", "batches": [service.connections(source, backends), control]}
     balanced, direct = ask_probe(cluster, source, operation, within=WITHIN)["batches"]
-    answers = [(answer or "").partition("/")[0] for answer in column(balanced, "answer")]
-    unanswered = lost_connections(balanced)
+    regions = [(response or "").partition("/")[0] for response in column(balanced, "answer")]
+    errors = lost_connections(balanced)
     outcomes = zip(peers, column(direct, "outcome"), strict=True)
     return BalanceTrial(
         region=source.region,
         node=source.node,
         known=known,
         direct=tuple(sorted(peer.region for peer, outcome in outcomes if outcome == ProbeOutcome.OPEN.value)),
-        answers=tuple(sorted(Counter(filter(None, answers)).items())),
-        unanswered=len(unanswered),
-        detail=next(iter(unanswered), ""),
+        answers=tuple(sorted(Counter(filter(None, regions)).items())),
+        unanswered=len(errors),
+        detail=next(iter(errors), ""),
     )
 
 
 def lost_connections(batch: dict[str, Any]) -> list[str]:
-    """What became of each connection that nobody answered."""
+    """Return the error of each connection in a batch result that received no response."""
     outcomes = zip(column(batch, "answer"), column(batch, "detail"), strict=True)
-    return [detail or "" for answer, detail in outcomes if not answer]
+    return [detail or "" for response, detail in outcomes if not response]
 
 
-def connections_needed(behind: Sequence[ProbePod]) -> int:
-    """How many connections make it certain enough that each region gets one, if backends are chosen by chance."""
-    counts = Counter(pod.region for pod in behind)
-    share = min(counts.values()) / len(behind)
+def connections_needed(backends: Sequence[ProbePod]) -> int:
+    """Return the number of connections after which random selection has almost certainly reached every region."""
+    counts = Counter(pod.region for pod in backends)
+    share = min(counts.values()) / len(backends)
     if share == 1:
         return 1
     return min(MOST_CONNECTIONS, math.ceil(math.log(1 / MISSED_ONCE_IN) / math.log(1 - share)))

@@ -1,4 +1,4 @@
-"""Knocks: from every node, a bare TCP connection to places in other clusters."""
+"""Run TCP connect probes from every node to the datastores of remote clusters."""
 
 from __future__ import annotations
 
@@ -19,16 +19,12 @@ from probes.runtime.probe_pods import ProbePod, ProbeSet
 KNOCK_TIMEOUT_S = 3.0
 WITHIN = timedelta(seconds=20)
 PARTS = ("connects",)
-"""The fields of `Federation` that a knock fills."""
+"""The fields of `Federation` that gaps refer to."""
 
 
 @dataclass(frozen=True)
 class Place:
-    """Where to knock.
-
-    Attributes:
-        remote: the name of the cluster that it is in.
-    """
+    """An address and port of the datastore of the cluster named `remote`."""
 
     remote: str
     address: IPv4Address
@@ -36,40 +32,32 @@ class Place:
 
 
 def observe_knocks(
-    mesh: Mesh, probe_set: ProbeSet, places: Mapping[str, Sequence[Place]]
+    mesh: Mesh, probe_set: ProbeSet, endpoints: Mapping[str, Sequence[Place]]
 ) -> tuple[tuple[StoreKnock, ...], tuple[Gap, ...]]:
-    """Knock from the probe of every node, one exec each.
-
-    Args:
-        mesh: the clusters.
-        probe_set: the probes.
-        places: where each region's nodes knock.
-    """
-    hosts = [pod for pod in probe_set.on_hosts() if places.get(pod.region)]
-    knocks: list[StoreKnock] = []
+    """Connect from every node to the endpoints listed for its region, with one exec per node."""
+    hosts = [pod for pod in probe_set.on_hosts() if endpoints.get(pod.region)]
+    probes: list[StoreKnock] = []
     gaps: list[Gap] = []
-    if Capability.NODE_PROBES in mesh.fleet.capabilities:  # without it, what is missing is missing by choice
+    if Capability.NODE_PROBES in mesh.fleet.capabilities:  # otherwise host-network probes are disabled
         covered = {pod.region for pod in hosts}
-        silent = [region for region in places if places[region] and region not in covered]
-        gaps += (
-            Gap(region, "connections from its nodes", "no probe runs in the nodes' network", PARTS) for region in silent
-        )
+        uncovered = [region for region in endpoints if endpoints[region] and region not in covered]
+        gaps += (Gap(region, "connections from its nodes", "no host-network probe pod", PARTS) for region in uncovered)
 
-    def knock(cluster: Cluster, pod: ProbePod) -> dict[str, Any]:
-        targets = [[str(place.address), place.port, ""] for place in places[pod.region]]
+    def connect(cluster: Cluster, pod: ProbePod) -> dict[str, Any]:
+        targets = [[str(target.address), target.port, ""] for target in endpoints[pod.region]]
         batch = {"kind": "connect", "targets": targets, "timeout": KNOCK_TIMEOUT_S}
         return ask_probe(cluster, pod, {"op": "probe", "batches": [batch]}, within=WITHIN)
 
-    for pod, run in mesh.each(hosts, lambda pod: pod.region, knock):
+    for pod, run in mesh.each(hosts, lambda pod: pod.region, connect):
         if isinstance(run, ProbeError):
             gaps.append(Gap(pod.region, f"node {pod.node}: connections to other clusters", str(run), PARTS))
             continue
         batch = run["batches"][0]
-        rows = zip(places[pod.region], column(batch, "outcome"), column(batch, "detail"), strict=True)
-        knocks += (
+        rows = zip(endpoints[pod.region], column(batch, "outcome"), column(batch, "detail"), strict=True)
+        probes += (
             StoreKnock(
-                pod.region, pod.node, place.remote, place.address, place.port, ProbeOutcome(outcome), detail or ""
+                pod.region, pod.node, target.remote, target.address, target.port, ProbeOutcome(outcome), detail or ""
             )
-            for place, outcome, detail in rows
+            for target, outcome, detail in rows
         )
-    return tuple(knocks), tuple(gaps)
+    return tuple(probes), tuple(gaps)

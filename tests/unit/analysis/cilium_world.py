@@ -1,4 +1,4 @@
-"""A whole Cilium mesh as facts: three clusters of three servers each, perfect as the plan has it."""
+"""Facts of a healthy Cilium Cluster Mesh with three clusters of three k3s servers."""
 
 from __future__ import annotations
 
@@ -65,12 +65,12 @@ OPEN = ProbeOutcome.OPEN
 
 
 def cluster(region: str) -> str:
-    """The name of a region's cluster."""
+    """Return a region's cluster name."""
     return f"crdb-cilium-{region}"
 
 
 def plan(nodes: int = 3) -> Plan:
-    """The plan of the published environment on Azure."""
+    """Return the plan of the Azure reference design."""
     return Plan(
         name="demo",
         profile="azure-cilium",
@@ -99,7 +99,7 @@ def plan(nodes: int = 3) -> Plan:
 
 
 class _Mesh:
-    """Nodes and blocks of the plan, for those who fill the families."""
+    """The nodes and pod CIDRs from which the fact families are built."""
 
     def __init__(self, nodes: int) -> None:
         self.plan = plan(nodes)
@@ -132,7 +132,7 @@ class _Mesh:
 
 
 def perfect_cilium(*, nodes: int = 3, pods_per_node: int = 1) -> World:
-    """Facts of the `azure-cilium` lab, as they are when nothing is wrong."""
+    """Return the facts of a healthy `azure-cilium` lab."""
     mesh = _Mesh(nodes)
     matrix = _matrix(mesh, pods_per_node)
     return World(
@@ -221,19 +221,19 @@ def _configuration(mesh: _Mesh) -> MeshConfiguration:
 def _forwarding(mesh: _Mesh) -> Forwarding:
     routes, links = [], []
     for node in mesh.nodes:
-        here = {"region": node.region, "node": node.name}
+        location = {"region": node.region, "node": node.name}
         gateway = mesh.plan.region(node.region).node_cidr[1]
         links += [
-            Link(**here, name="eth0", kind="veth", mtu=1500, up=True),
-            Link(**here, name=TUNNEL, kind="vxlan", mtu=1500, up=True, port=8472),
+            Link(**location, name="eth0", kind="veth", mtu=1500, up=True),
+            Link(**location, name=TUNNEL, kind="vxlan", mtu=1500, up=True, port=8472),
         ]
         default = IPv4Network("0.0.0.0/0")
         routes.append(
-            FibRoute(**here, prefix=default, kind="unicast", protocol="static", gateways=((gateway, "eth0"),))
+            FibRoute(**location, prefix=default, kind="unicast", protocol="static", gateways=((gateway, "eth0"),))
         )
         routes += [
             FibRoute(
-                **here,
+                **location,
                 prefix=mesh.blocks[other.name],
                 kind="unicast",
                 protocol=FROM_CILIUM_MAPS,
@@ -267,7 +267,7 @@ def _matrix(mesh: _Mesh, pods_per_node: int) -> ReachabilityMatrix:
 
 def _paths(mesh: _Mesh, matrix: ReachabilityMatrix) -> Paths:
     pods = [end for end in matrix.endpoints if not end.on_host]
-    own = {node.name: node.internal_ip for node in mesh.nodes}
+    node_ips = {node.name: node.internal_ip for node in mesh.nodes}
     egress = mesh.plan.egress
     assert egress is not None
     return Paths(
@@ -277,7 +277,7 @@ def _paths(mesh: _Mesh, matrix: ReachabilityMatrix) -> Paths:
             for region in mesh.plan.regions
             for protocol in (ProbeProtocol.TCP, ProbeProtocol.UDP)
         ),
-        tuple(EgressProbe(pod, egress.address, egress.port, OPEN, own[pod.node]) for pod in pods),
+        tuple(EgressProbe(pod, egress.address, egress.port, OPEN, node_ips[pod.node]) for pod in pods),
     )
 
 

@@ -1,4 +1,4 @@
-"""Every way to break a mesh of agents turns exactly the requirements that speak of it, and names the place."""
+"""Each Cilium fault violates exactly the expected requirements, and the findings locate it."""
 
 from __future__ import annotations
 
@@ -32,20 +32,20 @@ NODE, OTHER = "crdb-eastus-node2", "crdb-westus-node3"
 OTHER_ADDRESS, OTHER_BLOCK = address("10.2.1.6"), network("10.11.2.0/24")
 
 
-def remotes(change, **picked):
-    return lambda w: w.edit("federation", "remotes", change, where(**picked))
+def remotes(change, **criteria):
+    return lambda w: w.edit("federation", "remotes", change, where(**criteria))
 
 
-def known(change, **picked):
-    return lambda w: w.edit("federation", "nodes", change, where(**picked))
+def known(change, **criteria):
+    return lambda w: w.edit("federation", "nodes", change, where(**criteria))
 
 
-def components(change, **picked):
-    return lambda w: w.edit("components", "components", change, where(**picked))
+def components(change, **criteria):
+    return lambda w: w.edit("components", "components", change, where(**criteria))
 
 
-def lost_store(world: World, region: str) -> World:
-    """The store of a cluster is down: its agents and data go on, those of the others have lost it."""
+def kvstore_down(world: World, region: str) -> World:
+    """Take a cluster's kvstore down without affecting its agents or pod traffic."""
     name = cluster(region)
     down = {"connected": False, "ready": False, "synced": None}
     message = "etcd: dial tcp 10.2.1.4:32380: connect: connection refused"
@@ -87,7 +87,7 @@ ROUTES = [
         ("westus", "cluster id 2", "eastus and westus", "share cluster id 1"),
     ),
     Fault(
-        "cluster name misspelt",
+        "cluster name misspelled",
         lambda w: w.edit(
             "configuration", "identities", lambda i: replace(i, cluster_name="crdb-cilium-wetsus"), where(region=WEST)
         ),
@@ -95,10 +95,10 @@ ROUTES = [
         ("cluster name crdb-cilium-westus", "crdb-cilium-wetsus"),
     ),
     Fault(
-        "no store is asked for",
+        "kvstore scaled to zero",
         components(lambda c: replace(c, wanted=0, ready=0), region=WEST, name="clustermesh-apiserver"),
         ("NET-ROUTE-004", "MESH-CP-001"),
-        ("westus", "0 replicas are asked for"),
+        ("westus", "0 replicas desired"),
     ),
     Fault(
         "agent without its API server",
@@ -107,7 +107,7 @@ ROUTES = [
             name=f"cilium-agent on {NODE}",
         ),
         ("NET-ROUTE-005", "MESH-CP-001"),
-        (NODE, "Kubernetes: Failure", "learns nothing new"),
+        (NODE, "Kubernetes: Failure", "receives no updates"),
     ),
     Fault(
         "agent connected to one remote only",
@@ -117,22 +117,22 @@ ROUTES = [
             remote=cluster(WEST),
         ),
         ("NET-ROUTE-006", "MESH-CP-002"),
-        (f"{NODE} -> crdb-cilium-westus", "not connected: Waiting for initial connection", "never answered"),
+        (f"{NODE} -> crdb-cilium-westus", "not connected: Waiting for initial connection", "never connected"),
     ),
     Fault(
-        "agent ready but not in step",
+        "agent ready but not synchronized",
         remotes(lambda r: replace(r, synced=False), node=NODE, remote=cluster(WEST)),
         ("NET-ROUTE-006",),
-        ("not in step yet",),
+        ("not synchronized",),
     ),
     Fault(
-        "agent does not know a cluster",
+        "agent lacks a remote cluster",
         remotes(gone, node=NODE, remote=cluster(WEST)),
         ("NET-ROUTE-006",),
-        (NODE, "does not know this cluster", "cilium-clustermesh"),
+        (NODE, "not in the agent's list of remote clusters", "cilium-clustermesh"),
     ),
     Fault(
-        "settings name a node that is gone",
+        "endpoint of a deleted node",
         lambda w: w.edit(
             "federation",
             "settings",
@@ -140,10 +140,10 @@ ROUTES = [
             where(region=EAST, remote=cluster(WEST)),
         ),
         ("NET-ROUTE-007",),
-        ("eastus: settings for crdb-cilium-westus", "10.2.1.99, which belongs to no node", "replaced"),
+        ("eastus: configuration for crdb-cilium-westus", "10.2.1.99, which belongs to no node", "replaced"),
     ),
     Fault(
-        "settings name another cluster's nodes",
+        "endpoint in the wrong cluster",
         lambda w: w.edit(
             "federation",
             "settings",
@@ -154,7 +154,7 @@ ROUTES = [
         ("10.3.1.4, node northeurope/crdb-northeurope-node1", "wrong cluster"),
     ),
     Fault(
-        "settings name an old port",
+        "stale endpoint port",
         lambda w: w.edit(
             "inventory", "services", lambda s: replace(s, node_ports=(32555,)), where(region=WEST, node_ports=(32380,))
         ),
@@ -190,7 +190,7 @@ ROUTES = [
         ("10.2.1.77 (not a node)",),
     ),
     Fault(
-        "route past the tunnel",
+        "route bypasses the tunnel",
         lambda w: w.edit(
             "forwarding",
             "routes",
@@ -219,7 +219,7 @@ ROUTES = [
         (NODE, "10.43.0.0/24", "no route: each node translates ClusterIPs locally", "10.2.1.4"),
     ),
     Fault(
-        "service range advertised",
+        "service CIDR advertised",
         lambda w: w.edit(
             "configuration",
             "identities",
@@ -230,7 +230,7 @@ ROUTES = [
         ("northeurope", "to advertise no service CIDR"),
     ),
     Fault(
-        "node masquerades what goes to pods",
+        "SNAT of pod-to-pod traffic",
         lambda w: w.edit(
             "reachability",
             "probes",
@@ -266,19 +266,19 @@ ROUTES = [
         ("at 10.2.1.6", "at 10.2.1.77", "replaced or renumbered"),
     ),
     Fault(
-        "node known under another cluster's name",
+        "node listed under another cluster's name",
         known(lambda n: replace(n, cluster="crdb-cilium-wetsus"), name=OTHER),
         ("NET-ROUTE-019",),
         ("crdb-cilium-wetsus/crdb-westus-node3", "did you mean 'crdb-cilium-westus'?"),
     ),
     Fault(
-        "node known without its pods",
+        "node listed with wrong pod CIDR",
         known(lambda n: replace(n, pod_cidrs=(network("10.42.2.0/24"),)), name=OTHER),
         ("NET-ROUTE-019",),
-        ("block 10.11.2.0/24", "known with 10.42.2.0/24"),
+        ("pod CIDR 10.11.2.0/24", "listed with 10.42.2.0/24"),
     ),
     Fault(
-        "node that left is still known",
+        "deleted node still listed",
         lambda w: w.add(
             "federation", "nodes", KnownNode(EAST, NODE, cluster(WEST), "crdb-westus-node4", address("10.2.1.7"))
         ),
@@ -289,7 +289,7 @@ ROUTES = [
         "identities of a cluster unknown",
         lambda w: w.edit("federation", "identities", gone, where(node=NODE, cluster=cluster(WEST))),
         ("NET-ROUTE-020",),
-        (NODE, "crdb-cilium-westus", "none is known"),
+        (NODE, "crdb-cilium-westus", "no identities"),
     ),
     Fault(
         "identities outside their cluster's range",
@@ -297,10 +297,10 @@ ROUTES = [
             "federation", "identities", lambda i: replace(i, foreign_numbers=4), where(cluster=cluster(WEST))
         ),
         ("NET-ROUTE-020",),
-        ("4 of 6 lie outside",),
+        ("4 of 6 out of range",),
     ),
     Fault(
-        "identities under a misspelt name",
+        "identities under a misspelled name",
         lambda w: w.add("federation", "identities", KnownIdentity(EAST, NODE, "crdb-cilium-wetsus", 5)),
         ("NET-ROUTE-020",),
         ("crdb-cilium-wetsus", "5 identities, did you mean 'crdb-cilium-westus'?"),
@@ -314,7 +314,7 @@ ROUTES = [
         ("10.43.0.10:53", "answered by the DNS of westus"),
     ),
     Fault(
-        "own cluster's DNS silent",
+        "local DNS times out",
         lambda w: w.edit(
             "paths",
             "services",
@@ -328,8 +328,8 @@ ROUTES = [
 
 CONTROL_PLANE = [
     Fault(
-        "store down",
-        lambda w: lost_store(w, WEST),
+        "kvstore down",
+        lambda w: kvstore_down(w, WEST),
         ("MESH-CP-001", "MESH-CP-002", "NET-ROUTE-006", "MESH-CP-012", "NET-ROUTE-004"),
         ("clustermesh-apiserver in westus", "2 replicas ready"),
     ),
@@ -337,22 +337,22 @@ CONTROL_PLANE = [
         "component missing in one cluster",
         components(gone, region=NORTH, name="cilium-operator"),
         ("MESH-CP-001",),
-        ("cilium-operator in northeurope", "there is none", "eastus and westus have it"),
+        ("cilium-operator in northeurope", "not found", "eastus and westus have it"),
     ),
     Fault(
-        "store holds another cluster's state",
+        "kvstore holds another cluster's state",
         lambda w: w.add("federation", "contents", StoreContent(EAST, cluster(WEST), "nodes", 3)),
         ("MESH-CP-003",),
-        ("store of eastus", "3 of crdb-cilium-westus (nodes)"),
+        ("datastore of eastus", "3 of crdb-cilium-westus (nodes)"),
     ),
     Fault(
-        "store holds nothing of its own",
+        "kvstore has no local entries",
         lambda w: w.edit("federation", "contents", lambda c: replace(c, entries=0), where(region=EAST)),
         ("MESH-CP-003",),
-        ("store of eastus", "none of its own cluster"),
+        ("datastore of eastus", "no entries of its own cluster"),
     ),
     Fault(
-        "remote role with write rights",
+        "remote role with write permissions",
         lambda w: w.edit(
             "federation",
             "trials",
@@ -360,7 +360,7 @@ CONTROL_PLANE = [
             where(region=WEST, access=Access.WRITE),
         ),
         ("MESH-CP-004",),
-        ("eastus -> store of westus", "a write went through (the key was put)"),
+        ("eastus -> datastore of westus", "write allowed (the key was put)"),
     ),
     Fault(
         "remote role that cannot read",
@@ -371,10 +371,10 @@ CONTROL_PLANE = [
             where(region=WEST, tried_from=EAST, credential=Credential.REMOTE),
         ),
         ("MESH-CP-004",),
-        ("eastus -> store of westus", "refused (permission denied)"),
+        ("eastus -> datastore of westus", "read denied (permission denied)"),
     ),
     Fault(
-        "store without client certificates",
+        "kvstore without client certificates",
         lambda w: w.edit(
             "federation",
             "trials",
@@ -382,10 +382,10 @@ CONTROL_PLANE = [
             where(region=WEST, tried_from=EAST, credential=Credential.NONE),
         ),
         ("MESH-CP-005",),
-        ("store of westus, without a client certificate", "let in from eastus"),
+        ("datastore of westus, without a client certificate", "accepted from eastus"),
     ),
     Fault(
-        "store certificate of another authority",
+        "kvstore certificate from another CA",
         lambda w: w.edit(
             "federation",
             "certificates",
@@ -395,10 +395,10 @@ CONTROL_PLANE = [
             where(region=WEST),
         ),
         ("MESH-CP-006",),
-        ("eastus -> store of westus", "issued by CN=Other CA", "does not trust"),
+        ("eastus -> datastore of westus", "issued by CN=Other CA", "does not trust"),
     ),
     Fault(
-        "store certificate for another name",
+        "kvstore certificate for another name",
         lambda w: w.edit(
             "federation",
             "certificates",
@@ -406,10 +406,10 @@ CONTROL_PLANE = [
             where(region=WEST, seen_from=EAST),
         ),
         ("MESH-CP-006",),
-        ("valid for crdb-cilium-westus.mesh.cilium.io", "valid for localhost", "name that the other clusters use"),
+        ("valid for crdb-cilium-westus.mesh.cilium.io", "valid for localhost", "not among the certificate's SANs"),
     ),
     Fault(
-        "authority of its own",
+        "separate CA",
         lambda w: w.edit(
             "federation", "settings", lambda s: replace(s, trusted=("bad0" * 16,)), where(region=NORTH)
         ).edit(
@@ -419,10 +419,10 @@ CONTROL_PLANE = [
             where(seen_from=NORTH),
         ),
         ("MESH-CP-007", "MESH-CP-006"),
-        ("northeurope: settings for crdb-cilium-eastus", "bad0bad0bad0bad0…", "authority of its own"),
+        ("northeurope: configuration for crdb-cilium-eastus", "bad0bad0bad0bad0…", "its own CA"),
     ),
     Fault(
-        "settings for a misspelt cluster",
+        "configuration for a misspelled cluster",
         lambda w: w.edit(
             "federation",
             "settings",
@@ -430,7 +430,10 @@ CONTROL_PLANE = [
             where(region=EAST, remote=cluster(WEST)),
         ),
         ("MESH-CP-008",),
-        ("there are none", "settings for crdb-cilium-wetsus, did you mean 'crdb-cilium-westus'?"),
+        (
+            "crdb-cilium-westus is not configured",
+            "configuration for crdb-cilium-wetsus, did you mean 'crdb-cilium-westus'?",
+        ),
     ),
     Fault(
         "key is missing",
@@ -438,10 +441,10 @@ CONTROL_PLANE = [
             "federation", "settings", lambda s: replace(s, credentials=("ca", "certificate")), where(region=EAST)
         ),
         ("MESH-CP-009",),
-        ("eastus: settings for", "no key; there is ca and certificate"),
+        ("eastus: configuration for", "no key; found ca and certificate"),
     ),
     Fault(
-        "port of the store blocked for one node",
+        "kvstore port blocked for one node",
         lambda w: w.edit(
             "federation",
             "connects",
@@ -449,7 +452,7 @@ CONTROL_PLANE = [
             where(node=NODE, remote=cluster(WEST)),
         ),
         ("MESH-CP-012",),
-        (f"{NODE} -> crdb-cilium-westus (10.2.1.4:32380)", "no answer", "a filter"),
+        (f"{NODE} -> crdb-cilium-westus (10.2.1.4:32380)", "no answer", "a firewall"),
     ),
     Fault(
         "load balancer takes etcd's port",
@@ -480,7 +483,7 @@ CONTROL_PLANE = [
         ("all 3 nodes of northeurope", "tunnel vxlan port 8472", "tunnel geneve port 6081"),
     ),
     Fault(
-        "versions too far apart",
+        "version skew",
         lambda w: w.edit(
             "components", "components", lambda c: replace(c, version="1.14.9"), where(region=NORTH, name="cilium")
         ),
@@ -502,7 +505,7 @@ CONTROL_PLANE = [
         "health of a node is not probed",
         lambda w: w.edit("federation", "health", gone, where(node=NODE, name=OTHER)),
         ("MESH-CP-015",),
-        (NODE, "does not probe this node"),
+        (NODE, "not a probe target"),
     ),
     Fault(
         "second CNI's interface",
@@ -539,7 +542,7 @@ CONTROL_PLANE = [
             "federation", "services", GlobalService(EAST, EAST, "cockroachdb", ((cluster(EAST), 1), (cluster(WEST), 1)))
         ),
         ("MESH-CP-018",),
-        ("service eastus/cockroachdb in eastus", "it spans clusters"),
+        ("service eastus/cockroachdb in eastus", "the Service is global"),
     ),
     Fault(
         "global service in one cluster only",
@@ -547,10 +550,10 @@ CONTROL_PLANE = [
             "federation", "services", lambda s: replace(s, backends=((cluster(EAST), 2),)), where(region=EAST)
         ),
         ("MESH-CP-018",),
-        ("demo/front, as eastus sees it", "crdb-cilium-eastus only"),
+        ("demo/front in eastus", "crdb-cilium-eastus only"),
     ),
     Fault(
-        "server that is no member",
+        "server is not a voter",
         lambda w: w.edit(
             "inventory",
             "nodes",
@@ -567,7 +570,7 @@ CONTROL_PLANE = [
         ("3 voting members, 2 of them Ready, 2 needed",),
     ),
     Fault(
-        "pods apart, though all is known",
+        "UDP loss with a healthy control plane",
         lambda w: lose(
             w,
             lambda s, t, p: (
@@ -582,106 +585,110 @@ CONTROL_PLANE = [
 FAULTS = [*ROUTES, *CONTROL_PLANE]
 
 
-def test_nothing_is_wrong_with_a_perfect_mesh():
+def test_healthy_mesh_meets_all():
     assert {verdict.outcome for verdict in verdicts(PERFECT).values()} == {Outcome.MET}
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name.replace(" ", "-"))
-def test_a_fault_turns_what_speaks_of_it_and_nothing_else_and_is_told_in_few_findings(fault):
-    told = verdicts(fault.break_it(PERFECT))
-    assert having(Outcome.VIOLATED, told) == set(fault.violates)
-    findings = told[fault.violates[0]].findings
+def test_fault_violates_only_expected_requirements(fault):
+    results = verdicts(fault.break_it(PERFECT))
+    assert having(Outcome.VIOLATED, results) == set(fault.violates)
+    findings = results[fault.violates[0]].findings
     assert len(findings) <= 24
-    text = "\n".join(f"{each.subject}: {each.expected}; {each.observed}; {each.cause}" for each in findings)
-    assert [words for words in fault.says if words not in text] == []
+    text = "\n".join(
+        f"{finding.subject}: {finding.expected}; {finding.observed}; {finding.cause}" for finding in findings
+    )
+    assert [fragment for fragment in fault.says if fragment not in text] == []
 
 
-def test_what_agents_will_run_by_once_they_start_anew_counts_too():
-    told = ClusterIdentity(WEST, cluster_id=1, cluster_name=cluster(WEST))
-    identities = (told, *PERFECT.configuration.identities)
+def test_pending_cluster_id_change_is_violated():
+    configured = ClusterIdentity(WEST, cluster_id=1, cluster_name=cluster(WEST))
+    identities = (configured, *PERFECT.configuration.identities)
     world = replace(PERFECT, configuration=replace(PERFECT.configuration, identities=identities))
     verdict = verdicts(world)["NET-ROUTE-001"]
     assert verdict.outcome is Outcome.VIOLATED
     assert [finding.observed for finding in verdict.findings] == ["cluster id 1", "share cluster id 1"]
 
 
-def test_a_cluster_without_a_name_in_the_plan_is_expected_under_its_region_s():
-    """Everything that goes by names fails then: the reason must be told where it begins."""
+def test_cluster_name_defaults_to_region():
+    """Every name-based check fails in this case, so NET-ROUTE-001 must report the cause."""
     nameless = tuple(replace(region, cluster_name=None) for region in PERFECT.plan.regions)
     verdict = verdicts(replace(PERFECT, plan=replace(PERFECT.plan, regions=nameless)))["NET-ROUTE-001"]
     assert verdict.findings[0].observed == "cluster name crdb-cilium-eastus"
     assert "has no cluster_name for this region" in (verdict.cause or "")
 
 
-def test_a_kvstoremesh_cache_is_no_mixture():
+def test_cached_entries_are_not_foreign():
     world = PERFECT.add("federation", "contents", StoreContent(EAST, cluster(WEST), "nodes", 3, cached=True))
     assert verdicts(world)["MESH-CP-003"].outcome is Outcome.MET
 
 
-def test_settings_for_the_own_cluster_are_left_out():
-    own = RemoteSetting(EAST, cluster(EAST), "127.0.0.1", 2379)
-    told = verdicts(PERFECT.add("federation", "settings", own))
-    assert having(Outcome.VIOLATED, told) == set()
+def test_ignores_configuration_for_local_cluster():
+    local = RemoteSetting(EAST, cluster(EAST), "127.0.0.1", 2379)
+    results = verdicts(PERFECT.add("federation", "settings", local))
+    assert having(Outcome.VIOLATED, results) == set()
 
 
-def test_a_store_s_name_without_an_address_is_wrong_only_where_nobody_is_connected():
-    nameless = PERFECT.edit("federation", "settings", lambda s: replace(s, addresses=()), where(remote=cluster(WEST)))
-    assert verdicts(nameless)["NET-ROUTE-007"].outcome is Outcome.INCONCLUSIVE
-    apart = remotes(lambda r: replace(r, connected=False, ready=False), region=EAST, remote=cluster(WEST))(nameless)
-    verdict = verdicts(apart)["NET-ROUTE-007"]
+def test_unresolved_host_is_violated_only_if_disconnected():
+    unresolved = PERFECT.edit("federation", "settings", lambda s: replace(s, addresses=()), where(remote=cluster(WEST)))
+    assert verdicts(unresolved)["NET-ROUTE-007"].outcome is Outcome.INCONCLUSIVE
+    disconnected = remotes(lambda r: replace(r, connected=False, ready=False), region=EAST, remote=cluster(WEST))(
+        unresolved
+    )
+    verdict = verdicts(disconnected)["NET-ROUTE-007"]
     assert verdict.outcome is Outcome.VIOLATED
-    assert verdict.findings[0].observed == "crdb-cilium-westus.mesh.cilium.io has none"
+    assert verdict.findings[0].observed == "crdb-cilium-westus.mesh.cilium.io has no address"
 
 
-def test_authorities_that_were_exchanged_will_do():
+def test_accepts_exchanged_cas():
     world = PERFECT.edit("federation", "settings", lambda s: replace(s, trusted=("bad0" * 16,)), where(region=NORTH))
     assert verdicts(world)["MESH-CP-007"].outcome is Outcome.MET
 
 
 @pytest.mark.parametrize("wanted", [1, 2])
-def test_one_ready_server_of_a_store_is_violated(wanted):
+def test_single_ready_kvstore_replica_is_violated(wanted):
     world = components(lambda c: replace(c, wanted=wanted, ready=1), name="clustermesh-apiserver")(PERFECT)
     verdict = verdicts(replace(world, plan=replace(world.plan, waivers=())))["NET-ROUTE-004"]
     assert verdict.outcome is Outcome.VIOLATED
     assert len(verdict.findings) == 3
 
 
-def test_neighbouring_minor_versions_are_remarked_on():
+def test_minor_version_skew_warns():
     world = components(lambda c: replace(c, version="1.17.1"), region=NORTH)(PERFECT)
     verdict = verdicts(world)["MESH-CP-014"]
     assert verdict.outcome is Outcome.MET
     assert any("1.17.1 in northeurope" in warning for warning in verdict.warnings)
 
 
-def test_nothing_is_asked_of_a_mesh_without_global_services():
+def test_not_tested_without_global_services():
     assert verdicts(PERFECT.edit("federation", "services", gone))["MESH-CP-018"].outcome is Outcome.NOT_TESTED
 
 
-def test_backends_that_outlast_their_region_are_remarked_on():
+def test_missing_cache_ttl_warns():
     world = PERFECT.edit("federation", "services", lambda s: replace(s, keeps_lost=True), where(region=EAST))
     verdict = verdicts(world)["MESH-CP-018"]
     assert verdict.outcome is Outcome.MET
     assert any("clustermesh-cache-ttl is not set in eastus" in warning for warning in verdict.warnings)
 
 
-def test_backends_that_no_cluster_has_are_a_violation():
+def test_orphaned_backends_are_violated():
     backends = (("", 1), (cluster(EAST), 2), (cluster(WEST), 2))
     verdict = verdicts(PERFECT.edit("federation", "services", lambda s: replace(s, backends=backends)))["MESH-CP-018"]
     assert verdict.outcome is Outcome.VIOLATED
-    assert {finding.observed for finding in verdict.findings} == {"backends in no cluster that is known"}
+    assert {finding.observed for finding in verdict.findings} == {"backends in an unknown cluster"}
 
 
-def test_clusters_whose_control_plane_is_elsewhere_have_no_members_to_judge():
+def test_etcd_checks_follow_embedded_etcd():
     world = PERFECT.edit("inventory", "nodes", lambda n: replace(n, labels=()))
     declared = verdicts(world)
     assert declared["MESH-CP-013"].outcome is Outcome.INCONCLUSIVE
     assert declared["MESH-CP-019"].outcome is Outcome.VIOLATED, "the file declares embedded etcd, and there is none"
-    told = verdicts(replace(world, plan=replace(world.plan, embedded_etcd=False)))
-    assert told["MESH-CP-013"].outcome is Outcome.NOT_APPLICABLE
-    assert told["MESH-CP-019"].outcome is Outcome.NOT_APPLICABLE
+    results = verdicts(replace(world, plan=replace(world.plan, embedded_etcd=False)))
+    assert results["MESH-CP-013"].outcome is Outcome.NOT_APPLICABLE
+    assert results["MESH-CP-019"].outcome is Outcome.NOT_APPLICABLE
 
 
-def test_an_address_that_is_no_node_is_a_load_balancer_where_a_node_has_opened_it():
+def test_accepts_reachable_load_balancer():
     balancer = address("20.1.2.3")
     world = PERFECT.edit(
         "federation", "settings", lambda s: replace(s, addresses=(balancer,)), where(remote=cluster(WEST))

@@ -61,6 +61,6 @@ def test_met_over_fewer_objects_is_a_flip():
 
 def test_one_command_of_a_batch_fails():
     response = Completed(0, b"\x1ea\none\n\x1e=0 \n\x1eb\ntwo\n\x1e=0 \n", b"")
-    failed = failures_of("exec", "ask a x\nask b y\n")["a-fails"](response)
+    failed = failures_of("exec", "query a x\nquery b y\n")["a-fails"](response)
     answers = read_answers(failed.stdout.decode())
     assert [(each.exit_code, each.text) for each in answers.values()] == [(1, ""), (0, "two")]

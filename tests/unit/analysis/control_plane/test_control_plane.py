@@ -1,4 +1,4 @@
-"""MESH-CP: meshes of which a requirement's title is not known to be true must not meet it."""
+"""MESH-CP: cases that must not be reported as met."""
 
 from dataclasses import replace
 
@@ -21,21 +21,23 @@ def test_one_writable_endpoint_among_several():
     assert judge_remote_access(PLAN, federation).outcome is Outcome.VIOLATED
 
 
-def test_without_a_common_ca_trust_must_be_shown_both_ways():
-    settings = tuple(replace(one, trusted=("other",)) if one.region == FIRST else one for one in FEDERATION.settings)
-    certificates = tuple(one for one in FEDERATION.certificates if one.region != FIRST)
+def test_separate_cas_need_mutual_verification():
+    settings = tuple(
+        replace(item, trusted=("other",)) if item.region == FIRST else item for item in FEDERATION.settings
+    )
+    certificates = tuple(item for item in FEDERATION.certificates if item.region != FIRST)
     federation = replace(FEDERATION, settings=settings, certificates=certificates)
     assert judge_common_authority(PLAN, federation).outcome is Outcome.INCONCLUSIVE
 
 
-def test_a_tag_without_a_version_is_not_known_to_be_compatible():
+def test_unversioned_tag_is_inconclusive():
     world = WORLD.edit(
-        "components", "components", lambda one: replace(one, version="latest"), lambda one: one.region == FIRST
+        "components", "components", lambda item: replace(item, version="latest"), lambda item: item.region == FIRST
     )
     assert judge_same_datapath(PLAN, world.inventory, world.components).outcome is Outcome.INCONCLUSIVE
 
 
-def test_a_global_service_in_the_default_namespace_of_the_database():
+def test_global_service_in_default_database_namespace():
     service = GlobalService(FIRST, FIRST, "cockroachdb", tuple((mesh_name(region), 3) for region in PLAN.regions))
     verdict = judge_global_services(replace(PLAN, database=DatabasePlan()), replace(FEDERATION, services=(service,)))
     assert verdict.outcome is Outcome.VIOLATED

@@ -1,4 +1,4 @@
-"""Connections to a service that spans clusters: which silence is the service's, and which is not."""
+"""MESH-CP-018: load balancing of global Services, and failures that other requirements cover."""
 
 from dataclasses import replace
 
@@ -14,17 +14,17 @@ PERFECT = perfect_cilium()
 EAST, WEST, NORTH = "eastus", "westus", "northeurope"
 
 
-def told(world):
+def judge(world):
     return judge_balance(world.plan, world.federation)
 
 
 def from_east(**changes):
-    """What connections from one region come to, otherwise."""
+    """Return a world with a modified result for the client in eastus."""
     return PERFECT.edit("federation", "balance", lambda trial: replace(trial, **changes), lambda t: t.region == EAST)
 
 
-def test_backends_of_all_clusters_answer():
-    assert told(PERFECT).outcome is Outcome.MET
+def test_all_clusters_reached():
+    assert judge(PERFECT).outcome is Outcome.MET
 
 
 @pytest.mark.parametrize(
@@ -32,44 +32,44 @@ def test_backends_of_all_clusters_answer():
     [((EAST, WEST, NORTH), "kube-proxy"), ((EAST, NORTH), "does not share")],
     ids=["known", "unknown"],
 )
-def test_a_cluster_that_gets_no_connection_is_named_with_what_its_neighbours_know_of_it(known, cause):
-    verdict = told(
+def test_reports_unreached_cluster_with_cause(known, cause):
+    verdict = judge(
         from_east(known=tuple(map(cluster, known)), answers=((EAST, 20), (NORTH, 20)), unanswered=12, detail="refused")
     )
     assert verdict.outcome is Outcome.VIOLATED
     (finding,) = verdict.findings
     assert WEST in finding.expected
-    assert finding.observed == "of 52 connections, 20 by eastus, 20 by northeurope and 12 by nobody (refused)"
+    assert finding.observed == "of 52 connections, 20 reached eastus, 20 reached northeurope and 12 failed (refused)"
     assert cause in (finding.cause or "")
 
 
-def test_a_cluster_whose_pods_do_not_answer_anyway_is_no_matter_of_services():
-    assert told(from_east(direct=(EAST, NORTH), answers=((EAST, 20), (NORTH, 20)))).outcome is Outcome.MET
+def test_ignores_unreachable_cluster():
+    assert judge(from_east(direct=(EAST, NORTH), answers=((EAST, 20), (NORTH, 20)))).outcome is Outcome.MET
 
 
-def test_nor_is_one_whose_store_the_agent_does_not_follow():
+def test_ignores_disconnected_cluster():
     world = from_east(known=(cluster(EAST), cluster(NORTH)), answers=((EAST, 20), (NORTH, 20))).edit(
         "federation",
         "remotes",
         lambda link: replace(link, ready=False),
         lambda link: (link.region, link.remote) == (EAST, cluster(WEST)),
     )
-    assert told(world).outcome is Outcome.MET
+    assert judge(world).outcome is Outcome.MET
 
 
-def test_without_connections_from_a_region_nothing_is_known():
+def test_missing_region_is_inconclusive():
     world = PERFECT.edit("federation", "balance", gone, lambda trial: trial.region == EAST)
-    assert told(world).outcome is Outcome.INCONCLUSIVE
+    assert judge(world).outcome is Outcome.INCONCLUSIVE
 
 
-def test_where_no_cluster_knows_even_its_own_backends_nobody_serves_such_services():
+def test_not_tested_without_any_backends():
     world = PERFECT.edit("federation", "balance", lambda trial: replace(trial, known=(), answers=()))
-    assert told(world).outcome is Outcome.NOT_TESTED
-    assert told(from_east(known=(), answers=())).outcome is Outcome.VIOLATED, "the others serve them"
+    assert judge(world).outcome is Outcome.NOT_TESTED
+    assert judge(from_east(known=(), answers=())).outcome is Outcome.VIOLATED, "the other clusters have backends"
 
 
 @pytest.mark.parametrize("links", [{"e1": "west", "e2": "north"}, {None: "west"}], ids=["agents", "cluster"])
-def test_the_cluster_s_own_connections_count_where_agents_have_none(links):
+def test_falls_back_to_cluster_wide_connections(links):
     remotes = [RemoteCluster(EAST, node, name, connected=True, ready=True) for node, name in links.items()]
     assert followed_clusters(remotes, EAST, "e1") == {"west"}
     assert not followed_clusters(remotes, WEST, "e1")

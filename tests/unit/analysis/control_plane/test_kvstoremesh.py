@@ -1,4 +1,4 @@
-"""Where agents read copies of the other clusters' stores, what counts is whether the copies are kept."""
+"""Verdicts for agents that read a KVStoreMesh cache, and parsing of the troubleshoot report."""
 
 from dataclasses import replace
 from ipaddress import IPv4Address
@@ -14,13 +14,13 @@ from tests.unit.analysis.judges import verdicts
 from tests.unit.analysis.world import gone, where
 
 EAST, WEST = "eastus", "westus"
-COPIED = perfect_cilium().edit("federation", "remotes", lambda remote: replace(remote, cached=True))
-COPIED = COPIED.add(
+CACHED = perfect_cilium().edit("federation", "remotes", lambda remote: replace(remote, cached=True))
+CACHED = CACHED.add(
     "federation",
     "remotes",
     *(
         RemoteCluster(region.name, None, cluster(other.name), True, True, True)
-        for region, other in COPIED.plan.ordered_pairs()
+        for region, other in CACHED.plan.ordered_pairs()
     ),
 )
 
@@ -76,13 +76,13 @@ def outcomes(world, outcome):
     return {requirement for requirement, verdict in verdicts(world).items() if verdict.outcome is outcome}
 
 
-def test_a_mesh_of_copies_is_judged_as_one_without():
-    assert outcomes(COPIED, Outcome.MET) == outcomes(perfect_cilium(), Outcome.MET)
+def test_healthy_cache_changes_no_verdict():
+    assert outcomes(CACHED, Outcome.MET) == outcomes(perfect_cilium(), Outcome.MET)
 
 
-def test_agents_that_read_a_copy_nobody_keeps_are_not_connected():
+def test_disconnected_kvstoremesh_is_violated():
     lost = {"connected": False, "ready": False, "message": "Waiting for initial connection to be established"}
-    world = COPIED.edit(
+    world = CACHED.edit(
         "federation", "remotes", lambda r: replace(r, **lost), where(region=EAST, node=None, remote=cluster(WEST))
     )
     assert outcomes(world, Outcome.VIOLATED) == {"NET-ROUTE-006", "MESH-CP-002"}
@@ -91,9 +91,9 @@ def test_agents_that_read_a_copy_nobody_keeps_are_not_connected():
     assert finding.observed.startswith("KVStoreMesh is not connected: Waiting for initial connection")
 
 
-def test_a_kvstoremesh_that_is_not_heard_leaves_things_open_and_breaks_none():
+def test_unobserved_kvstoremesh_is_inconclusive():
     parts = ("remotes", "settings", "certificates", "trials", "connects", "contents")
-    world = COPIED.add("federation", "gaps", Gap(EAST, "KVStoreMesh", "unknown command", parts))
+    world = CACHED.add("federation", "gaps", Gap(EAST, "KVStoreMesh", "unknown command", parts))
     world = world.edit("federation", "remotes", gone, where(region=EAST, node=None))
     for family, source in (("settings", "region"), ("connects", "region"), ("trials", "tried_from")):
         world = world.edit("federation", family, gone, where(**{source: EAST}))
@@ -105,7 +105,7 @@ def test_a_kvstoremesh_that_is_not_heard_leaves_things_open_and_breaks_none():
     assert "unknown command" in {finding.observed for finding in verdicts(world)["NET-ROUTE-006"].findings}
 
 
-def test_the_report_tells_where_each_store_is_and_which_certificates_are_used():
+def test_parses_endpoints_and_serials():
     north, south, west = parse_report(REPORT)
     url = "https://crdb-cilium-westus.mesh.cilium.io:32380"
     assert west.endpoints == ((url, (IPv4Address("10.2.1.4"), IPv4Address("10.2.1.5"))),)
@@ -116,6 +116,6 @@ def test_the_report_tells_where_each_store_is_and_which_certificates_are_used():
 
 
 @pytest.mark.parametrize("parse", [parse_report, parse_remotes])
-def test_what_is_neither_is_refused(parse):
+def test_rejects_unrecognized_output(parse):
     with pytest.raises(CiliumParseError):
         parse('Error: unknown command "kvstoremesh-dbg" for "clustermesh-apiserver"')

@@ -1,4 +1,4 @@
-"""What a store holds, by cluster: counted, and nothing of it kept."""
+"""Counting kvstore entries by owning cluster."""
 
 import base64
 import json
@@ -9,7 +9,7 @@ from analysis.parsers.cilium import CiliumParseError, StoreEntries, count_store
 
 EAST, WEST = "crdb-cilium-eastus", "crdb-cilium-westus"
 LABELS = f"k8s:app=demo;k8s:io.cilium.k8s.policy.cluster={EAST};k8s:io.kubernetes.pod.namespace=default;"
-HELD = {
+ENTRIES = {
     "cilium/.heartbeat": "2026-11-22T09:45:00Z",
     f"cilium/cluster-config/{EAST}": json.dumps({"id": 1, "capabilities": {}}),
     f"cilium/cluster-config/{WEST}": json.dumps({"id": 2, "capabilities": {"cached": True}}),
@@ -22,13 +22,13 @@ HELD = {
     "cilium/state/identities/v1/id/131772": "k8s:app=demo;",
     f"cilium/cache/nodes/v1/{WEST}/crdb-westus-node1": "{}",
 }
-AS_JSON = json.dumps({key: {"Data": base64.b64encode(value.encode()).decode()} for key, value in HELD.items()})
-AS_TEXT = "\n".join(f"{key} => {value}" for key, value in HELD.items())
+AS_JSON = json.dumps({key: {"Data": base64.b64encode(value.encode()).decode()} for key, value in ENTRIES.items()})
+AS_TEXT = "\n".join(f"{key} => {value}" for key, value in ENTRIES.items())
 
 
-@pytest.mark.parametrize("told", [AS_JSON, AS_TEXT])
-def test_entries_are_counted_by_the_cluster_that_the_key_or_the_value_names(told):
-    assert set(count_store(told)) == {
+@pytest.mark.parametrize("output", [AS_JSON, AS_TEXT])
+def test_counts_entries_by_cluster(output):
+    assert set(count_store(output)) == {
         StoreEntries("cluster-config", EAST, None, False, 1),
         StoreEntries("cluster-config", WEST, None, True, 1),
         StoreEntries("synced", EAST, None, False, 1),
@@ -50,26 +50,26 @@ def test_entries_are_counted_by_the_cluster_that_the_key_or_the_value_names(told
         ("cilium/state/of-a-later-version/v1/something", {}),
     ],
 )
-def test_what_names_no_cluster_is_taken_for_nobody_s(key, value):
-    """It would pass for that of a cluster with id 0, which has no business in the store."""
+def test_ignores_entries_without_cluster(key, value):
+    """Such entries must not be attributed to cluster id 0 and reported as foreign."""
     assert count_store(json.dumps({key: {"Data": base64.b64encode(json.dumps(value).encode()).decode()}})) == ()
 
 
-def test_exported_services_are_their_cluster_s():
-    told = json.dumps({f"cilium/state/serviceexports/v1/{EAST}/default/echo": {"Data": ""}})
-    assert count_store(told) == (StoreEntries("serviceexports", EAST, None, False, 1),)
+def test_counts_service_exports():
+    output = json.dumps({f"cilium/state/serviceexports/v1/{EAST}/default/echo": {"Data": ""}})
+    assert count_store(output) == (StoreEntries("serviceexports", EAST, None, False, 1),)
 
 
-def test_with_511_clusters_one_bit_less_is_a_cluster_s_own():
-    told = json.dumps({"cilium/state/identities/v1/id/98404": {"Data": ""}})
-    assert count_store(told, identity_bits=15) == (StoreEntries("identities", None, 3, False, 1),)
+def test_identity_bits_with_511_clusters():
+    output = json.dumps({"cilium/state/identities/v1/id/98404": {"Data": ""}})
+    assert count_store(output, identity_bits=15) == (StoreEntries("identities", None, 3, False, 1),)
 
 
-def test_an_empty_store_holds_nothing():
+def test_empty_kvstore():
     assert count_store("{}") == ()
 
 
-@pytest.mark.parametrize("told", ["", "Error: permission denied", '{"cilium/x": {"Data": "not base64"}}'])
-def test_what_is_no_store_is_an_error(told):
+@pytest.mark.parametrize("output", ["", "Error: permission denied", '{"cilium/x": {"Data": "not base64"}}'])
+def test_rejects_unrecognized_output(output):
     with pytest.raises(CiliumParseError):
-        count_store(told)
+        count_store(output)

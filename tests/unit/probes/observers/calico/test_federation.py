@@ -1,4 +1,4 @@
-"""Calico's components and federation, from what clusters say of them."""
+"""The observers for Calico components, federation and federated Services."""
 
 from ipaddress import IPv4Address
 
@@ -17,10 +17,12 @@ EMPTY = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())
 CRD = "/apis/crd.projectcalico.org/v1"
 APPS = "/apis/apps/v1/namespaces/calico-system"
 NAME = f"calico-cluster-{OHIO}"
-WHO = f"RemoteClusterConfiguration({NAME})"
-SYNCED = f"2026-11-22 09:00:00.000 [INFO][13] wrappedcallbacks.go 487: Sending in-sync update for {WHO}"
-FAILED = f"2026-11-22 09:01:00.000 [INFO][13] wrappedcallbacks.go 512: Sending connection failed update for {WHO}"
-UNUSABLE = f"2026-11-22 09:02:00.000 [WARNING][13] wrappedcallbacks.go 300: Unable to get datastore config: no {WHO}"
+RESOURCE = f"RemoteClusterConfiguration({NAME})"
+SYNCED = f"2026-11-22 09:00:00.000 [INFO][13] wrappedcallbacks.go 487: Sending in-sync update for {RESOURCE}"
+FAILED = f"2026-11-22 09:01:00.000 [INFO][13] wrappedcallbacks.go 512: Sending connection failed update for {RESOURCE}"
+UNUSABLE = (
+    f"2026-11-22 09:02:00.000 [WARNING][13] wrappedcallbacks.go 300: Unable to get datastore config: no {RESOURCE}"
+)
 
 
 @pytest.mark.parametrize(
@@ -32,10 +34,10 @@ UNUSABLE = f"2026-11-22 09:02:00.000 [WARNING][13] wrappedcallbacks.go 300: Unab
         ([UNUSABLE], False, False, 0),
     ],
 )
-def test_the_last_word_of_typha_counts(log, synced, usable, failures):
-    words = read_words("\n".join([*log, "something about nothing"]))[NAME]
-    assert (words.synced, words.usable, words.failures) == (synced, usable, failures)
-    assert read_remote(EAST, OHIO, words).connected is synced
+def test_last_typha_event_wins(log, synced, usable, failures):
+    state = read_words("\n".join([*log, "unrelated line"]))[NAME]
+    assert (state.synced, state.usable, state.failures) == (synced, usable, failures)
+    assert read_remote(EAST, OHIO, state).connected is synced
 
 
 def node(name, address, *, control_plane=False):
@@ -46,7 +48,7 @@ def node(name, address, *, control_plane=False):
 
 def cluster_of(make_cluster, region, number, *, log="", remotes=(), nodes=(), blocks=()):
     typha = {"namespace": "calico-system", "name": "typha", "labels": {"k8s-app": "calico-typha"}}
-    found = make_cluster(
+    cluster = make_cluster(
         region,
         {
             "/apis": {"groups": []},
@@ -59,18 +61,18 @@ def cluster_of(make_cluster, region, number, *, log="", remotes=(), nodes=(), bl
             ],
         },
     )
-    found.text = lambda path, **_query: log
-    found.may = lambda verb, resource: verb in ("list", "watch")
-    create = found.create
+    cluster.text = lambda path, **_query: log
+    cluster.allows = lambda verb, resource: verb in ("list", "watch")
+    create = cluster.create
 
     def review(path, body):
         if not path.endswith("/subjectaccessreviews"):
             return create(path, body)
-        asked = body["spec"]["resourceAttributes"]
-        return {"status": {"allowed": found.may(asked["verb"], asked["resource"])}}
+        attributes = body["spec"]["resourceAttributes"]
+        return {"status": {"allowed": cluster.allows(attributes["verb"], attributes["resource"])}}
 
-    found.create = review
-    return found
+    cluster.create = review
+    return cluster
 
 
 @pytest.fixture
@@ -81,42 +83,42 @@ def federated(make_cluster):
     )
 
 
-def test_a_cluster_that_follows_another_is_seen_with_its_setting(make_mesh, federated):
-    seen = observe_federation(make_mesh(*federated), EMPTY)
-    (remote,) = seen.remotes
+def test_observes_connection_and_configuration(make_mesh, federated):
+    facts = observe_federation(make_mesh(*federated), EMPTY)
+    (remote,) = facts.remotes
     assert (remote.region, remote.remote, remote.connected, remote.synced) == (EAST, OHIO, True, True)
-    (setting,) = seen.settings
+    (setting,) = facts.settings
     assert (setting.host, setting.port, setting.credentials) == ("10.1.1.10", 6443, ("ca", "token"))
 
 
-def test_the_account_of_the_others_reads_and_does_not_write(make_mesh, federated):
-    seen = observe_federation(make_mesh(*federated), EMPTY)
-    assert {(t.region, t.credential, t.access): t.allowed for t in seen.trials} == {
+def test_service_account_is_read_only(make_mesh, federated):
+    facts = observe_federation(make_mesh(*federated), EMPTY)
+    assert {(t.region, t.credential, t.access): t.allowed for t in facts.trials} == {
         (OHIO, Credential.REMOTE, Access.READ): True,
         (OHIO, Credential.REMOTE, Access.WRITE): False,
     }
 
 
-def test_a_right_to_write_is_found_and_named(make_cluster, make_mesh):
+def test_reports_write_permission(make_cluster, make_mesh):
     east = cluster_of(make_cluster, EAST, 0, log=SYNCED, remotes=[NAME])
     ohio = cluster_of(make_cluster, OHIO, 1, log="-", remotes=["other"])
-    ohio.may = lambda verb, resource: verb == "delete" and resource == "ippools"
-    seen = observe_federation(make_mesh(east, ohio), EMPTY)
-    (write,) = (t for t in seen.trials if t.access is Access.WRITE)
+    ohio.allows = lambda verb, resource: verb == "delete" and resource == "ippools"
+    facts = observe_federation(make_mesh(east, ohio), EMPTY)
+    (write,) = (t for t in facts.trials if t.access is Access.WRITE)
     assert write.allowed
     assert "delete ippools" in write.detail
 
 
-def test_a_configuration_that_typha_is_silent_about_is_a_gap(make_cluster, make_mesh):
-    silent = cluster_of(make_cluster, EAST, 0, log="nothing to see", remotes=[NAME])
-    seen = observe_federation(make_mesh(silent, cluster_of(make_cluster, OHIO, 1)), EMPTY)
-    assert not seen.remotes
-    assert any(NAME in gap.subject for gap in seen.gaps)
+def test_unlogged_connection_is_gap(make_cluster, make_mesh):
+    silent = cluster_of(make_cluster, EAST, 0, log="unrelated line", remotes=[NAME])
+    facts = observe_federation(make_mesh(silent, cluster_of(make_cluster, OHIO, 1)), EMPTY)
+    assert not facts.remotes
+    assert any(NAME in gap.subject for gap in facts.gaps)
 
 
-def test_without_typha_nothing_is_connected(make_cluster, make_mesh):
-    seen = observe_federation(make_mesh(cluster_of(make_cluster, EAST, 0, remotes=[NAME])), EMPTY)
-    (remote,) = seen.remotes
+def test_disconnected_without_typha(make_cluster, make_mesh):
+    facts = observe_federation(make_mesh(cluster_of(make_cluster, EAST, 0, remotes=[NAME])), EMPTY)
+    (remote,) = facts.remotes
     assert not remote.connected
     assert "no Typha" in remote.message
 
@@ -124,22 +126,22 @@ def test_without_typha_nothing_is_connected(make_cluster, make_mesh):
 def test_open_source_calico_has_no_federation(make_cluster, make_mesh):
     plain = cluster_of(make_cluster, EAST, 0)
     del plain.collections[f"{CRD}/remoteclusterconfigurations"]
-    seen = observe_federation(make_mesh(plain), EMPTY)
-    assert (seen.remotes, seen.settings, seen.trials) == ((), (), ())
+    facts = observe_federation(make_mesh(plain), EMPTY)
+    assert (facts.remotes, facts.settings, facts.trials) == ((), (), ())
 
 
-def test_foreign_nodes_and_their_blocks_are_counted_as_such(make_cluster, make_mesh):
+def test_counts_foreign_nodes_and_blocks(make_cluster, make_mesh):
     stray = f"{OHIO}-n1"
     mixed = cluster_of(make_cluster, EAST, 0, nodes=[node("copy", "10.1.1.10")], blocks=[stray, "left-the-cluster"])
-    seen = observe_federation(make_mesh(mixed, cluster_of(make_cluster, OHIO, 1)), EMPTY)
-    held = {(c.owner, c.kind): c.entries for c in seen.contents if c.region == EAST}
-    assert held == {(EAST, "nodes"): 1, (OHIO, "nodes"): 1, (EAST, "blocks"): 2, (OHIO, "blocks"): 1}
+    facts = observe_federation(make_mesh(mixed, cluster_of(make_cluster, OHIO, 1)), EMPTY)
+    counts = {(c.owner, c.kind): c.entries for c in facts.contents if c.region == EAST}
+    assert counts == {(EAST, "nodes"): 1, (OHIO, "nodes"): 1, (EAST, "blocks"): 2, (OHIO, "blocks"): 1}
 
 
-def test_a_door_without_a_certificate_is_not_verified():
-    shut = read_door(OHIO, EAST, IPv4Address("10.1.1.10"), {"outcome": "dropped"}, "", None)
-    assert shut.verified is None
-    assert "dropped" in shut.problem
+def test_missing_certificate_is_unverified():
+    certificate = read_door(OHIO, EAST, IPv4Address("10.1.1.10"), {"outcome": "dropped"}, "", None)
+    assert certificate.verified is None
+    assert "dropped" in certificate.problem
 
 
 @pytest.mark.parametrize(
@@ -152,13 +154,13 @@ def test_a_door_without_a_certificate_is_not_verified():
         ({}, None),
     ],
 )
-def test_a_status_is_healthy_when_available_and_neither_progressing_nor_degraded(states, healthy):
+def test_tigera_status_health(states, healthy):
     conditions = [{"type": kind, "status": status} for kind, status in states.items()]
     item = {"metadata": {"name": "calico"}, "status": {"conditions": conditions}}
     assert read_tigera_status(EAST, item).healthy is healthy
 
 
-def test_components_are_statuses_and_workloads(make_cluster, make_mesh):
+def test_reads_workloads(make_cluster, make_mesh):
     image = "quay.io/calico/node:v3.24.5@sha256:0123"
     template = {"spec": {"containers": [{"name": "calico-node", "image": image}]}}
     daemon_set = {
@@ -176,36 +178,36 @@ def test_components_are_statuses_and_workloads(make_cluster, make_mesh):
             f"{CRD}/ippools": [],
         },
     )
-    (found,) = observe_components(make_mesh(cluster), EMPTY).components
-    assert (found.name, found.wanted, found.ready, found.version) == ("calico-node", 3, 2, "v3.24.5")
+    (component,) = observe_components(make_mesh(cluster), EMPTY).components
+    assert (component.name, component.wanted, component.ready, component.version) == ("calico-node", 3, 2, "v3.24.5")
 
 
-def test_a_cluster_that_refuses_is_a_gap(make_cluster, make_mesh):
+def test_forbidden_request_is_gap(make_cluster, make_mesh):
     refused = ApiError(EAST, "GET /apis/operator.tigera.io/v1/tigerastatuses", 403, "forbidden")
     cluster = make_cluster(EAST, {"/apis/operator.tigera.io/v1/tigerastatuses": refused})
-    seen = observe_components(make_mesh(cluster), EMPTY)
-    assert not seen.components
-    assert any("403" in gap.error or "forbidden" in gap.error for gap in seen.gaps)
+    facts = observe_components(make_mesh(cluster), EMPTY)
+    assert not facts.components
+    assert any("403" in gap.error or "forbidden" in gap.error for gap in facts.gaps)
 
 
-def test_a_node_forwards_by_the_tunnel_device_that_is_up():
+def test_datapath_from_tunnel_interface():
     links = [
         Link(EAST, "n", "eth0", "", 1500, up=True),
         Link(EAST, "n", "vxlan.calico", "vxlan", 1450, up=True, vni=4096, port=4789),
         Link(EAST, "n", "flannel.1", "vxlan", 1450, up=True, vni=1, port=8472),
     ]
-    seen = read_datapath(EAST, "n", links, [])
-    assert (seen.routing, seen.encapsulation, seen.port, seen.vni) == ("tunnel", "vxlan", 4789, 4096)
-    assert seen.foreign_devices == ("flannel.1",)
+    facts = read_datapath(EAST, "n", links, [])
+    assert (facts.routing, facts.encapsulation, facts.port, facts.vni) == ("tunnel", "vxlan", 4789, 4096)
+    assert facts.foreign_devices == ("flannel.1",)
     assert read_datapath(EAST, "n", links[:1], None).routing == "native"
 
 
-def test_backends_of_a_federated_service_are_told_by_whose_pods_they_are(make_cluster, make_mesh):
+def test_attributes_backends_to_clusters(make_cluster, make_mesh):
     def pod(address):
         return {"metadata": {"namespace": "app", "name": address}, "status": {"phase": "Running", "podIP": address}}
 
     selector = {"federation.tigera.io/serviceSelector": "run == 'front'"}
-    named = {"kubernetes.io/service-name": "front"}
+    labels = {"kubernetes.io/service-name": "front"}
     endpoints = [{"addresses": [address]} for address in ("10.10.0.7", "10.11.0.7", "10.11.0.99")]
     endpoints.append({"addresses": ["10.11.0.8"], "conditions": {"ready": False}})
     services = [
@@ -218,7 +220,7 @@ def test_backends_of_a_federated_service_are_told_by_whose_pods_they_are(make_cl
             "/api/v1/services": services,
             "/api/v1/pods": [pod("10.10.0.7")],
             "/apis/discovery.k8s.io/v1/endpointslices": [
-                {"metadata": {"namespace": "app", "name": "front-1", "labels": named}, "endpoints": endpoints}
+                {"metadata": {"namespace": "app", "name": "front-1", "labels": labels}, "endpoints": endpoints}
             ],
         },
     )
@@ -229,35 +231,38 @@ def test_backends_of_a_federated_service_are_told_by_whose_pods_they_are(make_cl
     assert service.backends == (("", 1), (EAST, 1), (OHIO, 1))
 
 
-def test_a_federated_service_of_ours_stands_for_an_ordinary_one_in_each_cluster(make_cluster):
-    metadata = {"name": "everywhere", "namespace": "meshproof", "labels": {OWNED: "true"}, "annotations": {}}
+def test_federated_test_service(make_cluster):
+    metadata = {"name": "global", "namespace": "meshproof", "labels": {OWNED: "true"}, "annotations": {}}
     federated, local = FEDERATED.objects({"metadata": metadata, "spec": {"selector": {"a": "b"}, "ports": []}})
-    assert federated["metadata"]["annotations"] == {SELECTOR: f"{CHOSEN} == 'everywhere'"}
+    assert federated["metadata"]["annotations"] == {SELECTOR: f"{CHOSEN} == 'global'"}
     assert (federated["spec"], local["spec"]["selector"]) == ({"ports": []}, {"a": "b"})
-    assert (CHOSEN in federated["metadata"]["labels"], local["metadata"]["labels"][CHOSEN]) == (False, "everywhere")
+    assert (CHOSEN in federated["metadata"]["labels"], local["metadata"]["labels"][CHOSEN]) == (False, "global")
 
-    behind = {"namespace": "meshproof", "labels": {"kubernetes.io/service-name": "everywhere"}}
+    slice_metadata = {"namespace": "meshproof", "labels": {"kubernetes.io/service-name": "global"}}
     endpoints = [{"addresses": ["10.10.0.7"]}, {"addresses": ["10.11.0.7"], "conditions": {"ready": False}}]
-    slices = [{"metadata": {**behind, "namespace": place}, "endpoints": endpoints} for place in ("meshproof", "app")]
+    slices = [
+        {"metadata": {**slice_metadata, "namespace": namespace}, "endpoints": endpoints}
+        for namespace in ("meshproof", "app")
+    ]
     cluster = make_cluster(EAST, {SLICES: slices[:1]})
     pod = ProbePod(EAST, "e1", "meshproof", "probe", on_host=False)
     assert FEDERATED.backends(cluster, pod, federated) == {IPv4Address("10.10.0.7")}
     cluster.collections[SLICES] = slices[1:]
-    assert not FEDERATED.backends(cluster, pod, federated), "one of that name in another namespace"
+    assert not FEDERATED.backends(cluster, pod, federated), "same name in another namespace"
 
 
-def test_one_typha_does_not_speak_for_a_silent_one(make_mesh, federated):
+def test_all_typhas_must_report_sync(make_mesh, federated):
     east, _ = federated
     pods = east.collections["/api/v1/pods"]
     pods.append({**pods[0], "metadata": {**pods[0]["metadata"], "name": "silent"}})
     east.text = lambda path, **_query: "" if "/silent/" in path else SYNCED
-    seen = observe_federation(make_mesh(*federated), EMPTY)
-    assert not seen.remotes
-    assert any(NAME in gap.subject for gap in seen.gaps)
-    assert [setting.credentials for setting in seen.settings] == [None]
+    facts = observe_federation(make_mesh(*federated), EMPTY)
+    assert not facts.remotes
+    assert any(NAME in gap.subject for gap in facts.gaps)
+    assert [setting.credentials for setting in facts.settings] == [None]
 
 
-def test_settings_for_a_cluster_that_was_not_read_are_a_gap(make_mesh, federated):
+def test_unreadable_remote_cluster_is_gap(make_mesh, federated):
     federated[1].collections["/api/v1/nodes"] = ApiError(OHIO, "GET /api/v1/nodes", 0, "timed out")
-    seen = observe_federation(make_mesh(*federated), EMPTY)
-    assert [gap.region for gap in seen.gaps if "settings" in gap.parts] == [EAST]
+    facts = observe_federation(make_mesh(*federated), EMPTY)
+    assert [gap.region for gap in facts.gaps if "settings" in gap.parts] == [EAST]

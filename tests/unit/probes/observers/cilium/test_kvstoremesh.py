@@ -1,4 +1,4 @@
-"""Clusters whose agents read copies of the others' stores: the ways there are those of their KVStoreMesh."""
+"""Observing remote kvstore endpoints and credentials through KVStoreMesh."""
 
 import json
 from dataclasses import replace
@@ -40,7 +40,7 @@ PLAN = replace(
         for region, name, number in zip(BASE.regions, ("mesh-east", "mesh-west"), ("1", "2"), strict=True)
     ),
 )
-AUTHORITY, REMOTE = throwaway_credential("Cilium CA").certificate, throwaway_credential("remote").certificate
+CA, REMOTE = throwaway_credential("Cilium CA").certificate, throwaway_credential("remote").certificate
 ADDRESSES = (IPv4Address("10.1.1.10"), IPv4Address("10.1.1.11"))
 ALIASES = [{"ip": str(address), "hostnames": ["mesh-west.mesh.cilium.io"]} for address in ADDRESSES]
 LOCAL = """endpoints:
@@ -50,10 +50,10 @@ key-file: /var/lib/cilium/clustermesh/local-etcd-client.key
 cert-file: /var/lib/cilium/clustermesh/local-etcd-client.crt
 """
 FILES = {
-    "common-etcd-client-ca.crt": AUTHORITY,
+    "common-etcd-client-ca.crt": CA,
     "common-etcd-client.crt": REMOTE,
     "common-etcd-client.key": "",
-    "local-etcd-client-ca.crt": AUTHORITY,
+    "local-etcd-client-ca.crt": CA,
     "local-etcd-client.crt": throwaway_credential("local-mesh-east").certificate,
     "local-etcd-client.key": "",
     "mesh-west": LOCAL,
@@ -66,7 +66,7 @@ def serial(pem):
     return ":".join(digits[start : start + 2] for start in range(0, len(digits), 2))
 
 
-def report(own=REMOTE, authority=AUTHORITY, resolved="❌ Cannot resolve hostname: no such host"):
+def report(own=REMOTE, authority=CA, resolved="❌ Cannot resolve hostname: no such host"):
     return f"""Found 1 cluster configurations
 
 Cluster "mesh-west":
@@ -84,8 +84,8 @@ Cluster "mesh-west":
 """
 
 
-def link(**more):
-    return {"name": "mesh-west", "connected": True, "ready": True, **more}
+def link(**fields):
+    return {"name": "mesh-west", "connected": True, "ready": True, **fields}
 
 
 def store_pod(aliases=ALIASES):
@@ -95,16 +95,16 @@ def store_pod(aliases=ALIASES):
     return {"metadata": metadata, "spec": spec, "status": {"phase": "Running"}}
 
 
-def kvstoremesh(says):
-    """What the command in its container prints."""
-    return lambda command: json.dumps([link()]) if "status" in command else says
+def kvstoremesh(output):
+    """Return a fake `kvstoremesh-dbg` with this troubleshoot output."""
+    return lambda command: json.dumps([link()]) if "status" in command else output
 
 
 @pytest.fixture
-def make(make_mesh, make_cluster):
-    """A mesh whose first cluster has this KVStoreMesh."""
+def make_cached_mesh(make_mesh, make_cluster):
+    """Return a factory for a mesh whose first cluster runs KVStoreMesh."""
 
-    def made(says, pod=None, **answers):
+    def build(output, pod=None, **outputs):
         collections = {"/api/v1/pods": [cilium_pod(), pod or store_pod()], "/api/v1/services": []}
         agents = told(
             status=answer(
@@ -114,47 +114,47 @@ def make(make_mesh, make_cluster):
             identities=answer("[]"),
             health=answer('{"nodes": []}'),
             settings=answer(MOUNTED),
-            **answers,
+            **outputs,
         )
-        spoken = {"cilium-e1": agents, "clustermesh-apiserver-1": says}
-        mesh = make_mesh(make_cluster(EAST, collections, told=spoken))
+        by_pod = {"cilium-e1": agents, "clustermesh-apiserver-1": output}
+        mesh = make_mesh(make_cluster(EAST, collections, told=by_pod))
         mesh.fleet = replace(mesh.fleet, plan=PLAN)
         return mesh
 
-    return made
+    return build
 
 
-def test_stores_are_where_kvstoremesh_finds_them(make):
+def test_uses_kvstoremesh_endpoints(make_cached_mesh):
     denied = answer(code=1, error="etcdserver: permission denied")
-    of_store = {
-        "made": answer(),
+    kvstore_outputs = {
+        "setup": answer(),
         "read": answer("x => y"),
         "write": denied,
         "state": answer("{}"),
         "cache": denied,
         "config": denied,
-        "removed": answer(),
+        "cleanup": answer(),
     }
-    mesh = make(kvstoremesh(report()), **{f"0.{name}": each for name, each in of_store.items()})
-    seen = observe_federation(mesh, NO_PROBES)
-    (setting,) = seen.settings
+    mesh = make_cached_mesh(kvstoremesh(report()), **{f"0.{name}": output for name, output in kvstore_outputs.items()})
+    facts = observe_federation(mesh, NO_PROBES)
+    (setting,) = facts.settings
     assert (setting.remote, setting.host, setting.port) == ("mesh-west", "mesh-west.mesh.cilium.io", 32380)
     assert (setting.addresses, setting.credentials) == (ADDRESSES, ("ca", "certificate", "key"))
     assert len(setting.trusted) == 1
-    assert [(one.node, one.remote, one.cached) for one in seen.remotes] == [
+    assert [(item.node, item.remote, item.cached) for item in facts.remotes] == [
         ("e1", "mesh-west", True),
         (None, "mesh-west", False),
     ]
-    assert [(one.region, one.access, one.allowed) for one in seen.trials] == [
+    assert [(item.region, item.access, item.allowed) for item in facts.trials] == [
         (WEST, Access.READ, True),
         (WEST, Access.WRITE, False),
     ]
 
 
-def test_without_its_word_nothing_is_said_of_the_stores(make):
-    seen = observe_federation(make(PodGone("container not found")), NO_PROBES)
-    assert (seen.settings, seen.trials, len(seen.remotes)) == ((), (), 1)
-    (gap,) = (gap for gap in seen.gaps if "KVStoreMesh" in gap.subject)
+def test_unreachable_kvstoremesh_is_gap(make_cached_mesh):
+    facts = observe_federation(make_cached_mesh(PodGone("container not found")), NO_PROBES)
+    assert (facts.settings, facts.trials, len(facts.remotes)) == ((), (), 1)
+    (gap,) = (gap for gap in facts.gaps if "KVStoreMesh" in gap.subject)
     assert (gap.region, gap.error) == (EAST, "container not found")
     assert {"settings", "remotes", "trials"} <= set(gap.parts)
 
@@ -163,43 +163,43 @@ def readers(mesh):
     return observe_readers(mesh, read_settings(agent(), MOUNTED), {EAST: read_files(MOUNTED)})
 
 
-def test_a_truncated_report_is_a_gap(make):
-    (gap,) = readers(make(kvstoremesh(report().splitlines()[0]))).gaps
-    assert "troubleshoot: not understood" in gap.error
-    (gap,) = readers(make(kvstoremesh("Found 0 cluster configurations"))).gaps
+def test_truncated_report_is_gap(make_cached_mesh):
+    (gap,) = readers(make_cached_mesh(kvstoremesh(report().splitlines()[0]))).gaps
+    assert "troubleshoot: unrecognized output" in gap.error
+    (gap,) = readers(make_cached_mesh(kvstoremesh("Found 0 cluster configurations"))).gaps
     assert "does not report on mesh-west" in gap.error
 
 
-def test_copies_in_an_etcd_of_one_s_own_are_known_by_what_agents_say(make):
-    elsewhere = MOUNTED.replace("clustermesh-apiserver.kube-system.svc:2379", "etcd.example.org:2379")
-    settings = read_settings(agent(), elsewhere)
-    (setting,) = observe_readers(make(kvstoremesh(report())), settings, {}, {(EAST, "mesh-west")}).settings
+def test_detects_cache_in_external_etcd(make_cached_mesh):
+    external = MOUNTED.replace("clustermesh-apiserver.kube-system.svc:2379", "etcd.example.org:2379")
+    settings = read_settings(agent(), external)
+    (setting,) = observe_readers(make_cached_mesh(kvstoremesh(report())), settings, {}, {(EAST, "mesh-west")}).settings
     assert setting.fact.addresses == ADDRESSES
 
 
-def test_names_that_dns_knows_have_the_addresses_that_it_gave(make):
-    told_by = report(resolved="✅ Hostname resolved to: 203.0.113.7")
-    (setting,) = readers(make(kvstoremesh(told_by), store_pod(aliases=[]))).settings
+def test_uses_resolved_addresses(make_cached_mesh):
+    output = report(resolved="✅ Hostname resolved to: 203.0.113.7")
+    (setting,) = readers(make_cached_mesh(kvstoremesh(output), store_pod(aliases=[]))).settings
     assert setting.fact.addresses == (IPv4Address("203.0.113.7"),)
 
 
-def test_certificates_of_kvstoremesh_alone_are_in_no_agent_s_hands(make):
+def test_certificates_unavailable_to_agents(make_cached_mesh):
     other = throwaway_credential("other").certificate
-    (setting,) = readers(make(kvstoremesh(report(own=other, authority=other)))).settings
+    (setting,) = readers(make_cached_mesh(kvstoremesh(report(own=other, authority=other)))).settings
     assert setting.fact.credentials == ("ca", "certificate", "key")
     assert (setting.file, setting.content) == ("", "")
-    # Nobody can verify by an authority that is known by its number alone: that is no bad certificate.
+    # Only the CA's serial number is known, so the result is unknown rather than invalid.
     assert shown_certificate(WEST, setting, {"certificate": "AAAA"}).verified is None
 
 
-def test_an_agent_has_the_way_to_the_store_for_as_long_as_it_is_asked(make, make_cluster, tmp_path, monkeypatch):
+def test_temporary_etcd_config_is_removed(make_cached_mesh, make_cluster, tmp_path, monkeypatch):
     tool = tmp_path / "cilium-dbg"
     tool.write_text('#!/bin/sh\nfor last; do :; done\ncat "${last#etcd.config=}"\n')
     tool.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
-    (setting,) = readers(make(kvstoremesh(report()))).settings
-    questions = with_settings(setting, {"read": read_question(setting)})
-    config = json.loads(ask_agent(make_cluster(EAST), agent(), questions)["read"].text)
+    (setting,) = readers(make_cached_mesh(kvstoremesh(report()))).settings
+    commands = with_settings(setting, {"read": read_question(setting)})
+    config = json.loads(ask_agent(make_cluster(EAST), agent(), commands)["read"].text)
     assert config["endpoints"] == [f"https://{address}:32380" for address in ADDRESSES]
     assert config["key-file"] == "/var/lib/cilium/clustermesh/common-etcd-client.key"
     assert not Path(setting.file).exists()

@@ -1,4 +1,4 @@
-"""What Cilium's agents, objects and stores say becomes facts; what they do not say becomes gaps."""
+"""The Cilium observers convert agent output, objects and kvstore responses to facts and gaps."""
 
 import base64
 import json
@@ -60,9 +60,9 @@ def answer(text="", code=0, error=""):
     return Answer(code, text, error)
 
 
-def told(**answers):
-    """What a cilium pod prints when it is asked these things."""
-    return "".join(f"\x1e{name}\n{one.text}\n\x1e={one.exit_code} {one.error}\n" for name, one in answers.items())
+def told(**outputs):
+    """Frame command outputs as a batched exec prints them."""
+    return "".join(f"\x1e{name}\n{item.text}\n\x1e={item.exit_code} {item.error}\n" for name, item in outputs.items())
 
 
 @pytest.fixture
@@ -75,13 +75,13 @@ def cilium_mesh(make_mesh):
     return make
 
 
-# --- asking -----------------------------------------------------------------------------------------------------------
+# --- exec -------------------------------------------------------------------------------------------------------------
 
 
-def test_many_answers_come_out_of_one_exec_with_their_exit_codes_and_complaints():
-    answers = read_answers(told(a=answer('{"x": 1}\n'), b=answer(code=1, error="Error: no\nsuch thing")))
-    assert json.loads(answers["a"].text) == {"x": 1}
-    assert (answers["b"].exit_code, answers["b"].words) == (1, "Error: no such thing")
+def test_splits_batched_output():
+    outputs = read_answers(told(a=answer('{"x": 1}\n'), b=answer(code=1, error="Error: no\nsuch thing")))
+    assert json.loads(outputs["a"].text) == {"x": 1}
+    assert (outputs["b"].exit_code, outputs["b"].words) == (1, "Error: no such thing")
 
 
 # --- addressing -------------------------------------------------------------------------------------------------------
@@ -96,7 +96,7 @@ def test_many_answers_come_out_of_one_exec_with_their_exit_codes_and_complaints(
         ({"tunnel": "disabled"}, "none", "never"),
     ],
 )
-def test_pools_are_those_of_cilium_config(settings, encapsulation, mode):
+def test_reads_pools(settings, encapsulation, mode):
     config = {"cluster-pool-ipv4-cidr": "10.10.0.0/16 10.20.0.0/16", "cluster-pool-ipv4-mask-size": "25", **settings}
     first, second = read_pools(EAST, config)
     assert (first.cidr, second.cidr) == (IPv4Network("10.10.0.0/16"), IPv4Network("10.20.0.0/16"))
@@ -104,7 +104,7 @@ def test_pools_are_those_of_cilium_config(settings, encapsulation, mode):
     assert (first.encapsulation, first.encapsulation_mode) == (encapsulation, mode)
 
 
-def test_blocks_are_those_of_ciliumnodes_with_the_addresses_in_use():
+def test_reads_blocks_with_used_addresses():
     node = {
         "metadata": {"name": "e1"},
         "spec": {
@@ -122,18 +122,18 @@ def test_blocks_are_those_of_ciliumnodes_with_the_addresses_in_use():
     assert block.addresses == (IPv4Address("10.10.0.1"), IPv4Address("10.10.0.7"))
 
 
-def test_what_cannot_be_listed_is_a_gap_and_the_rest_is_kept(cilium_mesh, make_cluster):
+def test_failed_list_keeps_other_facts(cilium_mesh, make_cluster):
     cluster = make_cluster(EAST, {CONFIG: {"data": {"cluster-pool-ipv4-cidr": "10.10.0.0/16"}}})
-    seen = observe("addressing", cilium_mesh(cluster), NO_PROBES)
-    assert [pool.cidr for pool in seen.pools] == [IPv4Network("10.10.0.0/16")]
-    assert [gap.subject for gap in seen.gaps] == ["ciliumnodes", "ciliumendpoints"]
+    facts = observe("addressing", cilium_mesh(cluster), NO_PROBES)
+    assert [pool.cidr for pool in facts.pools] == [IPv4Network("10.10.0.0/16")]
+    assert [gap.subject for gap in facts.gaps] == ["ciliumnodes", "ciliumendpoints"]
 
 
-def test_where_cilium_has_no_pool_the_reason_is_told(cilium_mesh, make_cluster):
+def test_missing_pool_reports_ipam_mode(cilium_mesh, make_cluster):
     lists = {f"/apis/cilium.io/v2/{plural}": [] for plural in ("ciliumnodes", "ciliumendpoints")}
     cluster = make_cluster(EAST, {CONFIG: {"data": {"ipam": "kubernetes"}}, **lists})
     (gap,) = observe("addressing", cilium_mesh(cluster), NO_PROBES).gaps
-    assert gap.error == "cilium-config has no cluster-pool-ipv4-cidr: addresses are given out by ipam 'kubernetes'"
+    assert gap.error == "cilium-config has no cluster-pool-ipv4-cidr: the IPAM mode is 'kubernetes'"
 
 
 # --- forwarding -------------------------------------------------------------------------------------------------------
@@ -151,33 +151,33 @@ def entry(tunnel, identity=2):
     return [f"identity={identity} encryptkey=0 tunnelendpoint={tunnel} flags=hastunnel"]
 
 
-def test_the_tunnel_map_says_where_blocks_go_and_the_nodes_how_long_they_are():
+def test_tunnel_map_uses_node_prefix_lengths():
     assert read_tunnels(PLAN, maps()) == {IPv4Network("192.168.64.0/26"): IPv4Address("10.1.1.10")}
 
 
-def test_where_there_is_no_tunnel_map_the_ipcache_says_it():
+def test_falls_back_to_ipcache():
     ipcache = json.dumps({"192.168.64.0/26": entry("10.1.1.10"), "192.168.64.9/32": entry("10.1.1.10", 131912)})
     assert read_tunnels(PLAN, maps(ipcache=ipcache, gone=True)) == {
         IPv4Network("192.168.64.0/26"): IPv4Address("10.1.1.10")
     }
 
 
-def test_without_a_tunnel_map_a_node_that_tunnels_to_nobody_is_seen_as_such():
+def test_removed_tunnel_command_is_not_an_error():
     usage = "Error: unknown shorthand flag: 'o' in -o\nUsage:\n  cilium-dbg bpf [command]\n" + 400 * " "
     assert read_tunnels(PLAN, maps() | {"tunnels": answer(code=1, error=usage)}) == {}
     with pytest.raises(ExecFailed, match="not reachable"):
         read_tunnels(PLAN, maps() | {"tunnels": answer(code=1, error="Error: the agent is not reachable")})
 
 
-def test_an_address_that_is_sent_elsewhere_than_its_block_is_a_route_of_its_own():
+def test_ipcache_override_becomes_host_route():
     ipcache = json.dumps({"192.168.64.9/32": entry("10.1.1.99", 131912)})
-    found = read_tunnels(PLAN, maps(ipcache=ipcache))
-    assert found[IPv4Network("192.168.64.9/32")] == IPv4Address("10.1.1.99")
+    result = read_tunnels(PLAN, maps(ipcache=ipcache))
+    assert result[IPv4Network("192.168.64.9/32")] == IPv4Address("10.1.1.99")
 
 
-def test_a_block_that_nobody_knows_any_more_is_as_long_as_its_cluster_s_blocks():
-    found = read_tunnels(PLAN, maps(tunnels='{"192.168.64.192": ["10.1.1.12:0"]}'))
-    assert found == {IPv4Network("192.168.64.192/26"): IPv4Address("10.1.1.12")}
+def test_stale_block_has_planned_length():
+    result = read_tunnels(PLAN, maps(tunnels='{"192.168.64.192": ["10.1.1.12:0"]}'))
+    assert result == {IPv4Network("192.168.64.192/26"): IPv4Address("10.1.1.12")}
 
 
 def kernel_route(prefix, gateway, device):
@@ -185,7 +185,7 @@ def kernel_route(prefix, gateway, device):
     return FibRoute(EAST, "e1", IPv4Network(prefix), "unicast", "kernel", (hop,))
 
 
-def test_what_the_kernel_hands_to_cilium_goes_where_the_maps_say_or_nowhere():
+def test_bpf_maps_replace_kernel_routes():
     kernel = [
         kernel_route("192.168.0.0/26", "192.168.0.1", "cilium_host"),
         kernel_route("192.168.64.0/26", "192.168.0.1", "cilium_host"),
@@ -199,11 +199,11 @@ def test_what_the_kernel_hands_to_cilium_goes_where_the_maps_say_or_nowhere():
     assert routes["192.168.64.0/26"].tunnel_endpoints == (IPv4Address("10.1.1.10"),)
 
 
-def test_a_node_whose_maps_cannot_be_read_has_a_gap_and_no_routes(cilium_mesh, make_cluster):
-    cluster = make_cluster(EAST, {"/api/v1/pods": [cilium_pod()]}, told={"cilium-e1": PodGone("it is gone")})
-    seen = observe("forwarding", cilium_mesh(cluster), NO_PROBES)
-    assert seen.routes == ()
-    assert ("node e1: tunnel map", "it is gone") in [(gap.subject, gap.error) for gap in seen.gaps]
+def test_unreadable_maps_are_gap(cilium_mesh, make_cluster):
+    cluster = make_cluster(EAST, {"/api/v1/pods": [cilium_pod()]}, told={"cilium-e1": PodGone("pod deleted")})
+    facts = observe("forwarding", cilium_mesh(cluster), NO_PROBES)
+    assert facts.routes == ()
+    assert ("node e1: tunnel map", "pod deleted") in [(gap.subject, gap.error) for gap in facts.gaps]
 
 
 # --- configuration and components -------------------------------------------------------------------------------------
@@ -216,7 +216,7 @@ STATUS = {
 }
 
 
-def test_an_agent_that_runs_by_other_settings_than_its_cluster_s_is_told(cilium_mesh, make_cluster):
+def test_reports_configured_and_running_identity(cilium_mesh, make_cluster):
     collections = {
         CONFIG: {"data": {"cluster-id": "1", "cluster-name": "mesh-east"}},
         "/api/v1/pods": [cilium_pod()],
@@ -226,45 +226,48 @@ def test_an_agent_that_runs_by_other_settings_than_its_cluster_s_is_told(cilium_
         },
     }
     cluster = make_cluster(EAST, collections, told={"cilium-e1": told(status=answer(json.dumps(STATUS)))})
-    seen = observe("configuration", cilium_mesh(cluster), NO_PROBES)
-    assert [(one.cluster_id, one.cluster_name) for one in seen.identities] == [(1, "mesh-east"), (2, "mesh-east")]
-    (forward,) = seen.dns_forwards
+    facts = observe("configuration", cilium_mesh(cluster), NO_PROBES)
+    assert [(item.cluster_id, item.cluster_name) for item in facts.identities] == [(1, "mesh-east"), (2, "mesh-east")]
+    (forward,) = facts.dns_forwards
     assert (forward.zone, forward.targets) == (".", ((IPv4Address("10.9.9.9"), 53),))
 
 
-def test_one_agent_that_is_ill_does_not_hide_what_the_others_run_by(cilium_mesh, make_cluster):
+def test_falls_back_to_next_agent(cilium_mesh, make_cluster):
     collections = {CONFIG: {"data": {"cluster-id": "1"}}, "/api/v1/pods": [cilium_pod("e1"), cilium_pod("e2")]}
-    well = told(status=answer(json.dumps(STATUS)))
-    for others, ids in ((well, [1, 2]), (PodGone("so is this one"), [])):
-        cluster = make_cluster(EAST, collections, told={"cilium-e1": PodGone("it is gone"), "cilium-e2": others})
-        seen = observe("configuration", cilium_mesh(cluster), NO_PROBES)
-        assert [one.cluster_id for one in seen.identities] == ids
+    healthy = told(status=answer(json.dumps(STATUS)))
+    for others, ids in ((healthy, [1, 2]), (PodGone("pod deleted"), [])):
+        cluster = make_cluster(EAST, collections, told={"cilium-e1": PodGone("pod deleted"), "cilium-e2": others})
+        facts = observe("configuration", cilium_mesh(cluster), NO_PROBES)
+        assert [item.cluster_id for item in facts.identities] == ids
 
 
-def test_workloads_that_are_missing_and_agents_in_trouble_are_told(cilium_mesh, make_cluster):
+def test_missing_workload_and_unhealthy_agent(cilium_mesh, make_cluster):
     apps = "/apis/apps/v1/namespaces/kube-system"
     containers = [
         {"name": "etcd", "image": "q/etcd:v3.5.1"},
         {"name": "apiserver", "image": "q/clustermesh-apiserver:v1.16.5"},
     ]
-    store = {"spec": {"replicas": 2, "template": {"spec": {"containers": containers}}}, "status": {"readyReplicas": 1}}
+    deployment = {
+        "spec": {"replicas": 2, "template": {"spec": {"containers": containers}}},
+        "status": {"readyReplicas": 1},
+    }
     collections = {
         CONFIG: {"data": {}},
         "/api/v1/pods": [cilium_pod()],
-        f"{apps}/deployments/clustermesh-apiserver": {"metadata": {"name": "clustermesh-apiserver"}, **store},
+        f"{apps}/deployments/clustermesh-apiserver": {"metadata": {"name": "clustermesh-apiserver"}, **deployment},
     }
-    trouble = STATUS | {"cilium": {"state": "Failure", "msg": "Kubernetes service is not ready"}}
-    cluster = make_cluster(EAST, collections, told={"cilium-e1": told(status=answer(json.dumps(trouble)))})
-    seen = {one.name: one for one in observe("components", cilium_mesh(cluster), NO_PROBES).components}
-    assert (seen["cilium"].healthy, seen["cilium"].wanted) == (False, 0)
-    assert (seen["clustermesh-apiserver"].wanted, seen["clustermesh-apiserver"].ready) == (2, 1)
-    assert seen["clustermesh-apiserver"].version == "v1.16.5"
-    assert (seen["cilium-agent on e1"].healthy, seen["cilium-agent on e1"].version) == (False, "1.16.5")
+    failure = STATUS | {"cilium": {"state": "Failure", "msg": "Kubernetes service is not ready"}}
+    cluster = make_cluster(EAST, collections, told={"cilium-e1": told(status=answer(json.dumps(failure)))})
+    facts = {item.name: item for item in observe("components", cilium_mesh(cluster), NO_PROBES).components}
+    assert (facts["cilium"].healthy, facts["cilium"].wanted) == (False, 0)
+    assert (facts["clustermesh-apiserver"].wanted, facts["clustermesh-apiserver"].ready) == (2, 1)
+    assert facts["clustermesh-apiserver"].version == "v1.16.5"
+    assert (facts["cilium-agent on e1"].healthy, facts["cilium-agent on e1"].version) == (False, "1.16.5")
 
 
-def test_the_data_path_is_what_the_agent_says_and_the_device_shows():
-    def link(name, kind="", up=True, **more):
-        return Link(EAST, "e1", name, kind, 1500, up, **more)
+def test_reads_datapath():
+    def link(name, kind="", up=True, **fields):
+        return Link(EAST, "e1", name, kind, 1500, up, **fields)
 
     tunnel = link("cilium_vxlan", "vxlan", port=8473, vni=0)
     links = [tunnel, link("cni0"), link("tunl0", "ipip", up=False), link("eth0")]
@@ -285,12 +288,12 @@ cert-file: '/var/lib/cilium/clustermesh/common-etcd-client.crt'
 """
 
 
-def settings_files(authority):
-    files = {"common-etcd-client-ca.crt": authority, "common-etcd-client.key": "", "mesh-west": YAML}
+def settings_files(ca):
+    files = {"common-etcd-client-ca.crt": ca, "common-etcd-client.key": "", "mesh-west": YAML}
     return "".join(f"\x1d{name}\n{text}" for name, text in files.items())
 
 
-def test_settings_tell_where_the_store_is_and_which_credentials_are_there():
+def test_reads_endpoint_and_credentials():
     (setting,) = read_settings(agent(aliases=ALIASES), settings_files(throwaway_credential("ca").certificate))
     fact = setting.fact
     assert (fact.remote, fact.host, fact.port) == ("mesh-west", "mesh-west.mesh.cilium.io", 32380)
@@ -299,22 +302,22 @@ def test_settings_tell_where_the_store_is_and_which_credentials_are_there():
     assert len(fact.trusted) == 1
 
 
-def test_a_store_s_certificate_is_verified_for_its_name_by_the_authorities_that_are_trusted():
-    own, other = throwaway_credential("mesh-west.mesh.cilium.io"), throwaway_credential("somebody")
-    shown = {"certificate": base64.b64encode(der(own.certificate)).decode()}
-    (trusting,) = read_settings(agent(aliases=ALIASES), settings_files(own.certificate))
+def test_verifies_kvstore_certificate():
+    server, other = throwaway_credential("mesh-west.mesh.cilium.io"), throwaway_credential("other")
+    handshake = {"certificate": base64.b64encode(der(server.certificate)).decode()}
+    (trusting,) = read_settings(agent(aliases=ALIASES), settings_files(server.certificate))
     (distrusting,) = read_settings(agent(aliases=ALIASES), settings_files(other.certificate))
-    assert shown_certificate(WEST, trusting, shown).verified is True
-    assert "not signed by any of 1 trusted CAs" in shown_certificate(WEST, distrusting, shown).problem
-    stranger = {"certificate": base64.b64encode(der(other.certificate)).decode()}
-    assert "not valid for mesh-west.mesh.cilium.io" in shown_certificate(WEST, trusting, stranger).problem
+    assert shown_certificate(WEST, trusting, handshake).verified is True
+    assert "not signed by any of 1 trusted CAs" in shown_certificate(WEST, distrusting, handshake).problem
+    untrusted = {"certificate": base64.b64encode(der(other.certificate)).decode()}
+    assert "not valid for mesh-west.mesh.cilium.io" in shown_certificate(WEST, trusting, untrusted).problem
     assert shown_certificate(WEST, trusting, {"detail": "hung up"}).verified is None
 
 
 @pytest.mark.parametrize(
     ("clusters", "lost"), [(("ready", "synced"), set()), (("ready",), {"mesh-west"}), ((), {"mesh-west"})]
 )
-def test_an_agent_follows_a_cluster_once_it_has_read_all_of_its_store(make_cluster, clusters, lost):
+def test_unsynced_clusters(make_cluster, clusters, lost):
     kinds = dict.fromkeys(("nodes", "endpoints", "identities", "services"), "synced" in clusters)
     west = {"name": "mesh-west", "connected": True, "ready": "ready" in clusters, "synced": kinds}
     status = answer(json.dumps(STATUS | {"cluster-mesh": {"clusters": [west]}}))
@@ -322,12 +325,12 @@ def test_an_agent_follows_a_cluster_once_it_has_read_all_of_its_store(make_clust
     assert lost_clusters(cluster, ProbePod(EAST, "e1", "meshproof", "probe", on_host=True)) == lost
 
 
-def test_the_agent_of_a_node_is_found_without_a_list_of_all(make_cluster):
-    """Observers on every node ask for theirs: a list of all for each would grow with the square of the nodes."""
+def test_finds_agent_by_field_selector(make_cluster):
+    """Listing all agents for each node would be quadratic."""
     cluster = make_cluster(EAST, {"/api/v1/pods": [cilium_pod("e1"), cilium_pod("e2")]})
-    assert [found.node for found in agents_of(cluster, "e2")] == ["e2"]
+    assert [result.node for result in agents_of(cluster, "e2")] == ["e2"]
     assert agent_on(cluster, "e2").pod["metadata"]["name"] == "cilium-e2"
-    with pytest.raises(PodGone, match="no cilium pod runs on node e3"):
+    with pytest.raises(PodGone, match="no running cilium pod on node e3"):
         agent_on(cluster, "e3")
 
 
@@ -345,55 +348,55 @@ fd00:10:2::9/128    identity=131912 encryptkey=0 tunnelendpoint=10.1.1.10 flags=
 
 
 @pytest.fixture
-def asked_by_shell(make_cluster, tmp_path, monkeypatch):
-    """Has this machine's shell ask a `cilium-dbg` that prints the ipcache; `fail` makes it complain instead."""
+def run_in_shell(make_cluster, tmp_path, monkeypatch):
+    """Run commands in a local shell against a fake `cilium-dbg` that prints IPCACHE, or an error if `fail` is set."""
     tool, observer = tmp_path / "cilium-dbg", ProbePod(EAST, "e1", "meshproof", "probe", on_host=False)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
 
-    def ask(look, *, fail=False):
-        (tmp_path / "told").write_text(IPCACHE)
-        tool.write_text("#!/bin/sh\n" + ("echo no agent >&2; exit 1" if fail else f"cat {tmp_path}/told") + "\n")
+    def run(condition, *, fail=False):
+        (tmp_path / "ipcache").write_text(IPCACHE)
+        tool.write_text("#!/bin/sh\n" + ("echo no agent >&2; exit 1" if fail else f"cat {tmp_path}/ipcache") + "\n")
         tool.chmod(0o755)
-        return look(make_cluster(EAST, {"/api/v1/pods": [cilium_pod()]}), observer)
+        return condition(make_cluster(EAST, {"/api/v1/pods": [cilium_pod()]}), observer)
 
-    return ask
+    return run
 
 
-def test_an_address_is_looked_for_where_the_ipcache_is(asked_by_shell):
-    assert asked_by_shell(knows_address(IPv4Address("10.1.2.3"))) == (True, "")
-    assert asked_by_shell(knows_address(IPv4Address("10.2.0.9")))[0]
-    assert not asked_by_shell(knows_address(IPv4Address("10.1.2.0")))[0]
-    assert not asked_by_shell(knows_address(IPv4Address("10.2.0.0")))[0], "that is a block"
+def test_ipcache_lookup(run_in_shell):
+    assert run_in_shell(knows_address(IPv4Address("10.1.2.3"))) == (True, "")
+    assert run_in_shell(knows_address(IPv4Address("10.2.0.9")))[0]
+    assert not run_in_shell(knows_address(IPv4Address("10.1.2.0")))[0]
+    assert not run_in_shell(knows_address(IPv4Address("10.2.0.0")))[0], "that is a block"
     with pytest.raises(ExecFailed, match="no agent"):
-        asked_by_shell(knows_address(IPv4Address("10.1.2.3")), fail=True)
+        run_in_shell(knows_address(IPv4Address("10.1.2.3")), fail=True)
 
 
-def test_of_the_pods_of_a_block_one_is_told_for_each_node_they_are_sent_to(asked_by_shell):
-    """All nodes are asked, and know all pods: what they tell must not grow with nodes times pods."""
+def test_ipcache_sampled_per_block_and_endpoint(run_in_shell):
+    """The total output must not grow as nodes times pods."""
 
-    def ask(cluster, observer):
-        told = ask_agent(cluster, agent_on(cluster, observer.node), {"ipcache": map_questions(PLAN)["ipcache"]})
-        return [str(entry.prefix) for entry in told["ipcache"].read(parse_ipcache)]
+    def run(cluster, observer):
+        outputs = ask_agent(cluster, agent_on(cluster, observer.node), {"ipcache": map_questions(PLAN)["ipcache"]})
+        return [str(entry.prefix) for entry in outputs["ipcache"].read(parse_ipcache)]
 
     blocks_of_64 = ["10.1.2.3/32", "10.2.0.0/24", "10.2.0.9/32", "10.2.0.11/32", "10.2.0.73/32"]
-    assert asked_by_shell(ask) == blocks_of_64
+    assert run_in_shell(run) == blocks_of_64
 
 
-def test_an_agent_is_asked_for_database_pods_and_not_for_all(cilium_mesh, make_cluster):
-    asked = []
+def test_ipcache_filtered_to_database_pods(cilium_mesh, make_cluster):
+    scripts = []
 
-    def answers(command):
-        asked.append(command[-1])
+    def respond(command):
+        scripts.append(command[-1])
         return told(ipcache=answer(IPCACHE), status=answer(json.dumps(STATUS)))
 
     pods = [
         PolicyEndpoint(region, region, f"cockroachdb-{number}", "n", IPv4Address(address), False, ())
         for number, (region, address) in enumerate([(EAST, "10.1.2.3"), (WEST, "10.2.0.9"), (WEST, "10.2.0.99")])
     ]
-    cluster = make_cluster(EAST, {"/api/v1/pods": [cilium_pod()]}, told={"cilium-e1": answers})
+    cluster = make_cluster(EAST, {"/api/v1/pods": [cilium_pod()]}, told={"cilium-e1": respond})
     (known,) = read_identities(cilium_mesh(cluster), pods).remotes
     assert (known.node, known.remote, known.networks) == ("e1", WEST, (IPv4Network("10.2.0.9/32"),))
-    assert all(f" {pod.address}/32 " in asked[0] for pod in pods)
+    assert all(f" {pod.address}/32 " in scripts[0] for pod in pods)
 
 
 def der(pem):
@@ -401,7 +404,7 @@ def der(pem):
 
 
 @pytest.mark.parametrize(
-    ("said", "allowed"),
+    ("output", "allowed"),
     [
         (answer("key => value"), True),
         (answer(code=1, error="Error: key cilium/x is not found"), True),
@@ -409,15 +412,15 @@ def der(pem):
         (answer(code=1, error="Unable to setup kvstore: connection refused"), None),
     ],
 )
-def test_only_the_store_s_own_refusal_counts_as_one(said, allowed):
-    assert read_trial(said)[0] is allowed
+def test_classifies_kvstore_errors(output, allowed):
+    assert read_trial(output)[0] is allowed
 
 
-def test_stores_are_used_with_the_credentials_that_were_given(cilium_mesh, make_cluster):
+def test_kvstore_access_with_agent_credentials(cilium_mesh, make_cluster):
     west = {"name": "mesh-west", "connected": True, "ready": True, "config": {"retrieved": True, "cluster-id": 2}}
-    held = {"cilium/state/nodes/v1/mesh-west/w1": {"Data": ""}}
+    entries = {"cilium/state/nodes/v1/mesh-west/w1": {"Data": ""}}
     denied = answer(code=1, error="etcdserver: permission denied")
-    answers = told(
+    outputs = told(
         status=answer(json.dumps(STATUS | {"cluster-mesh": {"clusters": [west]}})),
         nodes=answer(NODES),
         identities=answer('[{"id": 131900, "labels": ["k8s:io.cilium.k8s.policy.cluster=mesh-west"]}]'),
@@ -426,7 +429,7 @@ def test_stores_are_used_with_the_credentials_that_were_given(cilium_mesh, make_
         **{
             "0.read": answer("x => y"),
             "0.write": denied,
-            "0.state": answer(json.dumps(held)),
+            "0.state": answer(json.dumps(entries)),
             "0.cache": denied,
             "0.config": denied,
         },
@@ -439,23 +442,23 @@ def test_stores_are_used_with_the_credentials_that_were_given(cilium_mesh, make_
         ),
     )
     collections = {"/api/v1/pods": [cilium_pod(aliases=ALIASES)], "/api/v1/services": []}
-    mesh = cilium_mesh(make_cluster(EAST, collections, told={"cilium-e1": answers}))
+    mesh = cilium_mesh(make_cluster(EAST, collections, told={"cilium-e1": outputs}))
     mesh.fleet = replace(mesh.fleet, plan=plan)
-    seen = observe_federation(mesh, NO_PROBES)
-    (remote,) = seen.remotes
+    facts = observe_federation(mesh, NO_PROBES)
+    (remote,) = facts.remotes
     assert (remote.remote, remote.ready, remote.synced, remote.cluster_id) == ("mesh-west", True, False, 2)
-    assert [(one.region, one.tried_from, one.credential, one.access, one.allowed) for one in seen.trials] == [
+    assert [(item.region, item.tried_from, item.credential, item.access, item.allowed) for item in facts.trials] == [
         (WEST, EAST, Credential.REMOTE, Access.READ, True),
         (WEST, EAST, Credential.REMOTE, Access.WRITE, False),
     ]
-    (content,) = seen.contents
+    (content,) = facts.contents
     assert (content.region, content.owner, content.kind, content.entries) == (WEST, "mesh-west", "nodes", 1)
-    assert [(one.cluster, one.identities, one.foreign_numbers) for one in seen.identities] == [("mesh-west", 1, 0)]
-    assert [gap.subject for gap in seen.gaps] == ["node e1: node health", "connections from its nodes"]
-    assert seen.balance == ()
+    assert [(item.cluster, item.identities, item.foreign_numbers) for item in facts.identities] == [("mesh-west", 1, 0)]
+    assert [gap.subject for gap in facts.gaps] == ["node e1: node health", "connections from its nodes"]
+    assert facts.balance == ()
 
 
-def test_backends_of_a_global_service_are_counted_by_the_cluster_of_their_block():
+def test_counts_backends_by_cluster():
     declared = {"metadata": {"namespace": "app", "name": "echo", "annotations": {"service.cilium.io/shared": "false"}}}
     nodes = [
         KnownNode(EAST, "e1", cluster, "n", None, (IPv4Network(cidr),))
@@ -471,9 +474,7 @@ def test_backends_of_a_global_service_are_counted_by_the_cluster_of_their_block(
     ("settings", "keeps"),
     [({}, True), ({"clustermesh-cache-ttl": "0s"}, True), ({"clustermesh-cache-ttl": "1m30s"}, False)],
 )
-def test_a_global_service_keeps_a_lost_cluster_s_backends_unless_told_otherwise(
-    cilium_mesh, make_cluster, settings, keeps
-):
+def test_cache_ttl(cilium_mesh, make_cluster, settings, keeps):
     declared = {"namespace": "app", "name": "echo", "annotations": {"service.cilium.io/global": "true"}}
     collections = {"/api/v1/services": [{"metadata": declared}], CONFIG: {"data": settings}}
     cluster = make_cluster(EAST, collections, told={"cilium-e1": told(services=answer("[]"))})
@@ -482,8 +483,8 @@ def test_a_global_service_keeps_a_lost_cluster_s_backends_unless_told_otherwise(
 
 
 @pytest.fixture
-def placed(make_cluster):
-    """A cluster with one probe pod, which listens on loopback."""
+def probe_cluster(make_cluster):
+    """Yield a cluster and its only probe pod, which listens on loopback."""
     cluster = make_cluster(EAST)
     address = IPv4Address("127.2.1.1")
     name = f"probe-{secrets.token_hex(4)}"
@@ -501,17 +502,17 @@ def placed(make_cluster):
     cluster.local.run({"op": "stop", "name": pod.listener_name})
 
 
-def test_connections_to_a_global_service_are_counted_by_the_region_that_answers(cilium_mesh, placed):
-    cluster, pod = placed
+def test_counts_connections_by_region(cilium_mesh, probe_cluster):
+    cluster, pod = probe_cluster
     mesh, probe_set = cilium_mesh(cluster), replace(NO_PROBES, pods=(pod,))
     service = declare_service(mesh, probe_set, GLOBAL)
-    ((_, made),) = cluster.created
-    assert made["metadata"]["annotations"]["service.cilium.io/global"] == "true"
-    assert made["metadata"]["ownerReferences"][0]["name"] == pod.name
+    ((_, created),) = cluster.created
+    assert created["metadata"]["annotations"]["service.cilium.io/global"] == "true"
+    assert created["metadata"]["ownerReferences"][0]["name"] == pod.name
 
     spec = service.objects[EAST][0]["spec"]
-    spec["clusterIP"], spec["ports"][0]["port"] = str(pod.address), pod.tcp_port  # this service is its only backend
-    flags = {"namespace": "meshproof", "name": made["metadata"]["name"]}
+    spec["clusterIP"], spec["ports"][0]["port"] = str(pod.address), pod.tcp_port  # stands in for the ClusterIP
+    flags = {"namespace": "meshproof", "name": created["metadata"]["name"]}
     known = [{"spec": {"flags": flags, "backend-addresses": [{"ip": str(pod.address)}]}}]
     cluster.collections["/api/v1/pods"] = [cilium_pod()]
     cluster.told["cilium-e1"] = told(services=answer(json.dumps(known)))
@@ -520,33 +521,33 @@ def test_connections_to_a_global_service_are_counted_by_the_region_that_answers(
         [],
     )
     withdraw_service(mesh, service)
-    assert cluster.deleted == [f"/api/v1/namespaces/meshproof/services/{made['metadata']['name']}"]
+    assert cluster.deleted == [f"/api/v1/namespaces/meshproof/services/{created['metadata']['name']}"]
 
 
-def test_a_service_is_not_judged_by_connections_that_were_made_before_it_was_in_force(cilium_mesh, placed, monkeypatch):
-    cluster, pod = placed
+def test_resamples_until_datapath_is_ready(cilium_mesh, probe_cluster, monkeypatch):
+    cluster, pod = probe_cluster
     mesh, probe_set = cilium_mesh(cluster), replace(NO_PROBES, pods=(pod,))
     service = declare_service(mesh, probe_set, GLOBAL)
     flags = {"namespace": "meshproof", "name": service.objects[EAST][0]["metadata"]["name"]}
     known = [{"spec": {"flags": flags, "backend-addresses": [{"ip": str(pod.address)}]}}]
     cluster.collections["/api/v1/pods"] = [cilium_pod()]
     cluster.told["cilium-e1"] = told(services=answer(json.dumps(known)))
-    early, later = (BalanceTrial(EAST, "e1", (EAST,), (EAST,), answers) for answers in ((), ((EAST, 1),)))
-    looks = iter((early, later))
-    monkeypatch.setattr(global_service, "IN_FORCE_WITHIN", timedelta(0))  # over by the time that the first look ends
-    monkeypatch.setattr(global_service, "_connect", lambda *_: next(looks))
+    early, later = (BalanceTrial(EAST, "e1", (EAST,), (EAST,), outputs) for outputs in ((), ((EAST, 1),)))
+    samples = iter((early, later))
+    monkeypatch.setattr(global_service, "IN_FORCE_WITHIN", timedelta(0))  # expires during the first sample
+    monkeypatch.setattr(global_service, "_connect", lambda *_: next(samples))
     assert try_service(mesh, probe_set, service, [pod], ()) == ([later], [])
 
 
-def test_a_check_sees_its_own_pod_behind_a_service_and_whether_connections_fail(cilium_mesh, placed):
-    cluster, pod = placed
+def test_scenario_detects_backend_and_failures(cilium_mesh, probe_cluster):
+    cluster, pod = probe_cluster
     churn = SimpleNamespace(run="run-churn-1", standing=lambda **_where: ())
     service = SpanningService(cilium_mesh(cluster), replace(NO_PROBES, pods=(pod,)), churn)
     assert service.is_declared(EAST)
-    ((_, made),) = cluster.created
-    assert made["spec"]["selector"][deploy.RUN] == churn.run
+    ((_, created),) = cluster.created
+    assert created["spec"]["selector"][deploy.RUN] == churn.run
 
-    flags = {"namespace": "meshproof", "name": made["metadata"]["name"]}
+    flags = {"namespace": "meshproof", "name": created["metadata"]["name"]}
     known = [{"spec": {"flags": flags, "backend-addresses": [{"ip": str(pod.address)}]}}]
     cluster.collections["/api/v1/pods"] = [cilium_pod()]
     cluster.told["cilium-e1"] = told(services=answer(json.dumps(known)))
