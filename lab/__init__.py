@@ -1,1 +1,1 @@
-"""The embedded lab: regions, nodes, pods, BGP and a small Kubernetes on one machine, in network namespaces."""
+"""The lab: multi-region Kubernetes clusters simulated in network namespaces on one Linux host."""

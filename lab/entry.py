@@ -1,4 +1,4 @@
-"""Going into a lab from the host: what there is to go to, and the command line that leads there."""
+"""Build the `nsenter` command lines that run a program on a lab's nodes, pods and routers."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _PROJECT = Path(__file__).parents[1]
 
 @dataclass(frozen=True)
 class LabPod:
-    """A pod as the region's API lists it, and the network namespace it lives in."""
+    """A scheduled pod and its network namespace."""
 
     region: str
     namespace: str
@@ -40,10 +40,9 @@ class LabPod:
 
 
 class Entry:
-    """A running lab, seen from the host.
+    """Access to a running lab from the host.
 
-    Places are written "REGION/NAME": a node by its name or alias, a pod by its name or as namespace/name, the region's
-    VPC router as REGION/vpc; and "internet".
+    A location is "REGION/NODE" (name or alias), "REGION/POD", "REGION/NAMESPACE/POD", "REGION/vpc" or "internet".
     """
 
     def __init__(self, lab: Lab) -> None:
@@ -51,49 +50,41 @@ class Entry:
 
     @cached_property
     def topology(self) -> LabTopology:
-        """What the lab was asked to be.
-
-        Raises:
-            ProvisionError: nothing is known of it yet.
-        """
+        """The lab's topology. Raises ProvisionError until the launcher has written it."""
         try:
             return topology_from_spec(json.loads(self._lab.folder.spec.read_text()))
         except FileNotFoundError:
-            raise ProvisionError("this lab is only just being started", where=self._lab.state.name) from None
+            raise ProvisionError("the lab is still starting", where=self._lab.state.name) from None
 
-    def command(self, place: str, argv: Sequence[str]) -> list[str]:
-        """The command line that runs `argv` there, as root of the lab. Its environment should be `environment()`.
+    def command(self, location: str, argv: Sequence[str]) -> list[str]:
+        """Return the command line that runs `argv` at a location as the lab's root; use it with `environment()`.
 
         Raises:
-            ProvisionError: there is no such place, or the lab does not run.
+            ProvisionError: the location is unknown, or the lab is not running.
         """
-        return self.into_container(command_at(self._netns(place), argv))
+        return self.into_container(command_at(self._netns(location), argv))
 
     def pods(self, region: str) -> tuple[LabPod, ...]:
-        """The region's pods that have been given a node.
-
-        Raises:
-            ProvisionError: the API server does not answer.
-        """
+        """Return the region's scheduled pods. Raises ProvisionError if the API server does not respond."""
         try:
             items = self._reader(region).items("/api/v1/pods")
         except UnreadableError as error:
             raise ProvisionError(
                 str(error),
                 where=self._lab.state.name,
-                remedy=f"nodes and routers can be entered without it; look at {self._lab.folder.logs}",
+                remedy=f"check the logs in {self._lab.folder.logs}; nodes and routers remain accessible",
             ) from None
         return tuple(_pod(region, item) for item in items if item["spec"].get("nodeName"))
 
     def outposts(self) -> tuple[Outpost, ...]:
-        """Where commands can be run: every node and router, and two addresses on the internet.
+        """Return a vantage point for every node and router, and for two internet addresses.
 
-        The last two are one namespace, so a program there must choose its source address.
+        The internet addresses share a namespace, so a client must bind its source address.
         """
         path = ("env", f"PATH={environment()['PATH']}")
         outside = tuple(self.command(INTERNET, path))
         return (
-            Outpost(Stand.OPERATOR, "the operator", outside, address=OPERATOR),
+            Outpost(Stand.OPERATOR, "the administrator", outside, address=OPERATOR),
             Outpost(Stand.INTERNET, "the internet", outside, address=STRANGER),
             *(
                 Outpost(Stand.ROUTER, region.router, tuple(self.command(f"{region.name}/{ROUTER}", path)), region.name)
@@ -113,25 +104,25 @@ class Entry:
         )
 
     def module(self, name: str, *arguments: str) -> list[str]:
-        """The command line that runs a module of this project in the lab's management network."""
+        """Return the command line that runs a project module in the management namespace."""
         return self.into_container(python_module(name, *arguments))
 
     def into_container(self, argv: Sequence[str]) -> list[str]:
-        """The command line that runs `argv` in the lab's management network, as root of the lab."""
+        """Return the command line that runs `argv` in the management namespace as the lab's root."""
         user = ["--user", "--preserve-credentials"] if self._lab.state.user_namespace else []
         target = str(self._lab.container.pid)
         return ["nsenter", "--target", target, *user, "--mount", "--pid", "--net", "--", *argv]
 
-    def _netns(self, place: str) -> str:
-        if place == INTERNET:
+    def _netns(self, location: str) -> str:
+        if location == INTERNET:
             return INTERNET
-        region_name, _, name = place.partition("/")
+        region_name, _, name = location.partition("/")
         regions = {region.name: region for region in self.topology.regions}
         if region_name not in regions:
-            known = (*regions, INTERNET)
+            candidates = (*regions, INTERNET)
             raise ProvisionError(
-                f"no such region{did_you_mean(region_name, known)}",
-                where=place,
+                f"no such region{did_you_mean(region_name, candidates)}",
+                where=location,
                 expected=f"REGION/NAME with one of {', '.join(regions)}; or {INTERNET}",
             )
         region = regions[region_name]
@@ -144,41 +135,40 @@ class Entry:
 
     def _pod_netns(self, region: LabRegion, name: str) -> str:
         pods = self.pods(region.name)
-        found = [pod for pod in pods if name in (pod.name, f"{pod.namespace}/{pod.name}")]
-        if len(found) == 1:
-            return found[0].netns
-        place = f"{region.name}/{name}"
-        if found:
+        matches = [pod for pod in pods if name in (pod.name, f"{pod.namespace}/{pod.name}")]
+        if len(matches) == 1:
+            return matches[0].netns
+        location = f"{region.name}/{name}"
+        if matches:
             raise ProvisionError(
-                "several pods have that name",
-                where=place,
-                expected=f"one of {', '.join(f'{pod.namespace}/{pod.name}' for pod in found)}",
+                "ambiguous pod name",
+                where=location,
+                expected=f"one of {', '.join(f'{pod.namespace}/{pod.name}' for pod in matches)}",
             )
         aliases = [node.alias for node in region.nodes]
         full_names = [f"{pod.namespace}/{pod.name}" for pod in pods]
-        known = [ROUTER, *aliases, *(pod.name for pod in pods), *full_names]
+        candidates = [ROUTER, *aliases, *(pod.name for pod in pods), *full_names]
         raise ProvisionError(
-            f"no node and no pod of that name in {region.name}{did_you_mean(name, known)}",
-            where=place,
-            expected=f"{ROUTER}, a node ({', '.join(aliases)}) or a pod ({', '.join(full_names) or 'there are none'})",
+            f"no such node or pod in {region.name}{did_you_mean(name, candidates)}",
+            where=location,
+            expected=f"{ROUTER}, a node ({', '.join(aliases)}) or a pod ({', '.join(full_names) or 'none exist'})",
         )
 
     def _reader(self, region: str) -> AdminReader:
         config = AgentsConfig.from_json(json.loads(self._lab.folder.agents.read_text()))
-        # The lab's own components use an address inside the container; the host has another to the same server.
+        # The configured URL is reachable only inside the lab.
         return AdminReader(replace(config.cluster(region), server=self._lab.state.api[region]))
 
 
 def python_module(name: str, *arguments: str) -> list[str]:
-    """The command line that runs a module of this project, from anywhere in the container."""
+    """Return the command line that runs a project module from any working directory."""
     return ["env", f"PYTHONPATH={_PROJECT}", "PYTHONSAFEPATH=1", sys.executable, "-m", name, *arguments]
 
 
 def environment() -> dict[str, str]:
-    """The process environment for commands in the lab: ours, with the system's tools on the path.
+    """Return the environment variables for commands in the lab.
 
-    `python3` is the place's own, or else the one that pods have: what a version manager puts in front of them takes
-    several times as long to start.
+    $PATH includes the sbin directories and prefers the node's or the pods' `python3` to a slow version manager shim.
     """
     folders = ("/usr/local/bin", str(Path(python_interpreter()).parent), search_path())
     return {**os.environ, "PATH": os.pathsep.join(folders)}

@@ -1,7 +1,7 @@
-"""The host's side of a lab: prepare its folder, start its container, follow its stages.
+"""Launch a lab from the host: write its configuration, start its container and wait for its start-up stages.
 
-The API servers' listening sockets are made here, before the container is: a socket stays in the network namespace of
-its birth, so the host reaches a server that runs in the lab's own.
+The API servers' listening sockets are created here and inherited. A socket stays in the network namespace in which it
+was created, so the host can reach servers that run inside the lab.
 """
 
 from __future__ import annotations
@@ -55,24 +55,24 @@ if TYPE_CHECKING:
     from provision.progress import Progress
 
 START_DEADLINE = timedelta(minutes=15)
-"""More than the lab gives itself: it knows better what is missing."""
+"""Longer than the lab's internal timeouts, which produce more specific errors."""
 
 _LOOPBACK = "127.0.0.1"
 _LOOK_EVERY_MS = 20
 _BACKLOG = 256
 _PROJECT = Path(__file__).parents[1]
 _STAGE_WORDS = {
-    Stage.FABRIC: "networks are there, waiting for the API servers",
-    Stage.API: "API servers answer, waiting for the mesh, pods and DNS",
+    Stage.FABRIC: "network is up, waiting for the API servers",
+    Stage.API: "API servers are up, waiting for the mesh, pods and DNS",
 }
 
 _children: dict[int, tuple[subprocess.Popen[bytes], int | None]] = {}
-"""Labs launched by this process, and its ends of the lifelines of those that are to end with it: they stay open."""
+"""Labs launched by this process, by PID, with the write end of the launcher pipe (None once detached)."""
 
 
 @dataclass(frozen=True)
 class _Listener:
-    """A region's API server as the host sees it."""
+    """A region's API server socket on the host's loopback."""
 
     region: LabRegion
     socket: socket.socket
@@ -90,38 +90,36 @@ def launch(
     kube_assets: KubeAssets | None = None,
     until: Until = Until.WORKLOADS,
 ) -> Lab:
-    """Start a lab. It ends with this process unless `let_live` is called.
-
-    Returns as soon as the container runs; `await_stage` follows it from there.
+    """Start a lab without waiting for it (see `await_stage`). It stops with this process unless detached.
 
     Args:
-        topology: which lab.
-        folder: an existing folder, as from `state.claim`.
-        progress: told what is being done.
-        kube_assets: Kubernetes' own API server, to run on in place of the lab's.
-        until: how far a lab with real nodes is built.
+        topology: the lab to build.
+        folder: an existing directory, typically from `state.claim`.
+        progress: receives progress messages.
+        kube_assets: a real kube-apiserver and etcd to use instead of the simulated API server.
+        until: the last installation stage of a kubeadm lab.
 
     Raises:
-        LabUnavailableError: this machine cannot run labs.
+        LabUnavailableError: this host cannot run labs.
         ProvisionError: the container could not be started.
     """
-    requested = time.monotonic()
+    launched_at = time.monotonic()
     settings = _node_settings(len(topology.nodes), until, progress) if topology.real_nodes else None
     options = isolation(privileged=topology.real_nodes)
     if topology.cni is Cni.CILIUM_CLUSTERMESH:
-        etcd_program()  # now, since a pod that lacks it would only never be ready
+        etcd_program()  # fail now instead of waiting for a pod that never becomes ready
     progress.stage("certificates and configuration")
     _refuse_hidden(folder)
     folder.logs.mkdir(mode=0o700, exist_ok=True)
     folder.stages.unlink(missing_ok=True)
     folder.spec.write_text(json.dumps(topology.to_spec()) + "\n")
     listeners = tuple(_Listener(region, _listen()) for region in topology.regions)
-    held: list[int] = []
+    extra_fds: list[int] = []
     try:
         pki = {region.name: _create_pki(folder, topology, region) for region in topology.regions}
         if settings:
             groups, reaper = cgroups.create(len(topology.nodes))
-            held.append(reaper)
+            extra_fds.append(reaper)
             settings = replace(settings, cgroups=list(map(str, groups)))
             settings.write(folder)
             _write_secrets(folder, topology)
@@ -132,12 +130,12 @@ def launch(
         _write_kubeconfig(folder.verifier_kubeconfig, pki, listeners, VERIFIER)
         progress.stage("networks")
         module = "lab.kubeadm.container" if settings else "lab.boot.container"
-        process = _start_container(module, options, folder, listeners, requested, held)
+        process = _start_container(module, options, folder, listeners, launched_at, extra_fds)
         api = {listener.region.name: listener.url for listener in listeners}
     finally:
         for listener in listeners:
             listener.socket.close()
-        for descriptor in held:
+        for descriptor in extra_fds:
             os.close(descriptor)
     state = LabState(
         name=topology.name,
@@ -156,71 +154,67 @@ def launch(
 
 
 def await_stage(lab: Lab, stage: Stage, *, within: timedelta = START_DEADLINE, progress: Progress) -> None:
-    """Return once the lab has reached that stage.
-
-    Raises:
-        ProvisionError: the lab has ended, or is not there in time; the text says what was missing.
-    """
+    """Wait until the lab reaches a stage. Raises ProvisionError if it exits first or the timeout expires."""
     deadline = time.monotonic() + within.total_seconds()
-    told = 0
+    reported = 0
     try:
-        end_of_lab = os.pidfd_open(lab.state.process.pid)
+        pidfd = os.pidfd_open(lab.state.process.pid)
     except ProcessLookupError:
         raise _failure(lab) from None
     try:
-        ended = select.poll()
-        ended.register(end_of_lab, select.POLLIN)
+        poller = select.poll()
+        poller.register(pidfd, select.POLLIN)
         while True:
-            over = bool(ended.poll(_LOOK_EVERY_MS))
+            exited = bool(poller.poll(_LOOK_EVERY_MS))
             reached = milestones(lab.folder.stages)
-            for milestone in reached[told:]:
+            for milestone in reached[reported:]:
                 if milestone.stage in _STAGE_WORDS:
                     progress.stage(_STAGE_WORDS[milestone.stage])
-            told = len(reached)
+            reported = len(reached)
             if any(milestone.stage is stage for milestone in reached):
                 return
-            if over:
+            if exited:
                 raise _failure(lab)
             if time.monotonic() > deadline:
                 raise ProvisionError(
-                    f"the lab was not {stage.value} within {within.total_seconds():.0f} s",
+                    f"the lab did not reach stage {stage.value} within {within.total_seconds():.0f} s",
                     where=lab.state.name,
-                    observed=f"it is {lab.stage}",
-                    remedy=f"look at {lab.folder.logs}",
+                    observed=f"state: {lab.stage}",
+                    remedy=f"check the logs in {lab.folder.logs}",
                 )
     finally:
-        os.close(end_of_lab)
+        os.close(pidfd)
 
 
 def let_live(lab: Lab) -> None:
-    """Let a lab that this process launched outlive it, until somebody takes it down by its name."""
-    process, lifeline = _children[lab.state.process.pid]
-    if lifeline is not None:
-        os.write(lifeline, STAY)
-        os.close(lifeline)
+    """Keep a lab that this process launched running after the process exits."""
+    process, pipe = _children[lab.state.process.pid]
+    if pipe is not None:
+        os.write(pipe, STAY)
+        os.close(pipe)
         _children[lab.state.process.pid] = process, None
 
 
 def ends_with_this_process(lab: Lab) -> bool:
-    """Whether this process launched the lab and has not let it live on."""
-    _, lifeline = _children.get(lab.state.process.pid, (None, None))
-    return lifeline is not None
+    """Return whether this process launched the lab and has not detached it."""
+    _, pipe = _children.get(lab.state.process.pid, (None, None))
+    return pipe is not None
 
 
 def _failure(lab: Lab) -> ProvisionError:
     reached = milestones(lab.folder.stages)
     log = lab.folder.logs / "container.log"
-    last_words = reached[-1].error if reached else ""
+    last_error = reached[-1].error if reached else ""
     return ProvisionError(
-        "the lab has ended",
+        "the lab exited",
         where=lab.state.name,
-        observed=last_words or (log.read_text(errors="replace").strip() if log.exists() else "") or "no word of it",
-        remedy=f"look at {lab.folder.logs}",
+        observed=last_error or (log.read_text(errors="replace").strip() if log.exists() else "") or "no output",
+        remedy=f"check the logs in {lab.folder.logs}",
     )
 
 
 def _refuse_hidden(folder: LabFolder) -> None:
-    """The container has a /run of its own, and would look for its folder there in vain."""
+    """Reject a directory under /run, which the container's private /run would hide."""
     if folder.path.resolve().is_relative_to("/run"):
         raise ProvisionError(
             "a lab's files cannot be in /run",
@@ -237,7 +231,7 @@ def _listen() -> socket.socket:
 
 
 def _node_settings(nodes: int, until: Until, progress: Progress) -> Settings:
-    from lab.kubeadm import images, rootfs  # here, so that other labs do not wait for the import
+    from lab.kubeadm import images, rootfs  # lazy: other profiles do not need these slow imports
 
     directory = images.user_directory()
     images.names_in(directory)
@@ -359,24 +353,24 @@ def _start_container(
     options: tuple[str, ...],
     folder: LabFolder,
     listeners: tuple[_Listener, ...],
-    requested: float,
-    held: list[int],
+    launched_at: float,
+    extra_fds: list[int],
 ) -> Process:
-    """Run the module as process 1; the descriptors `held` stay open until it ends."""
+    """Run the module as PID 1, which keeps `extra_fds` open until it exits."""
     reader, writer = os.pipe()
     inherited = tuple(listener.socket.fileno() for listener in listeners)
-    config = ContainerConfig(folder.path, requested, reader, inherited)
-    with (folder.logs / "container.log").open("ab") as log, isolated(options) as (isolate, users):
+    config = ContainerConfig(folder.path, launched_at, reader, inherited)
+    with (folder.logs / "container.log").open("ab") as log, isolated(options) as (isolate, userns_fds):
         process = subprocess.Popen(
             [*isolate, sys.executable, "-m", module, config.to_json()],
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=subprocess.STDOUT,
-            pass_fds=(reader, *inherited, *users, *held),
+            pass_fds=(reader, *inherited, *userns_fds, *extra_fds),
             cwd="/",
             env=_container_environment(),
             start_new_session=True,
-            umask=0o022,  # pods' users read what the lab's root makes for them
+            umask=0o022,  # non-root pods must be able to read the lab's files
         )
     os.close(reader)
     _children[process.pid] = (process, writer)
@@ -384,28 +378,24 @@ def _start_container(
 
 
 def _container_environment() -> dict[str, str]:
-    """Ours, without what would change how Python runs there; the lab's modules come from this project first."""
-    kept = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
+    """Return this process's environment without PYTHON* settings, and with the project first on PYTHONPATH."""
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
     modules = filter(None, (str(_PROJECT), os.environ.get("PYTHONPATH")))
     coredns = coredns_program()
     return {
-        **kept,
+        **inherited,
         **({COREDNS_VARIABLE: str(coredns)} if coredns else {}),
         "PATH": search_path(),
         "PYTHONPATH": os.pathsep.join(modules),
         "PYTHONSAFEPATH": "1",
-        # Every TLS context in a lab names its own authority. aiohttp reads all public ones when it is imported, 35 ms.
+        # Every TLS context in the lab has an explicit CA. This saves the 35 ms that aiohttp spends loading public CAs.
         "SSL_CERT_FILE": os.devnull,
         "SSL_CERT_DIR": os.devnull,
     }
 
 
 def database_engine(profile: str = "") -> str:
-    """Which database a lab runs here: COCKROACHDB where there is its program or image, else POSTGRESQL.
-
-    Raises:
-        LabUnavailableError: as `cockroach_program`.
-    """
+    """Return COCKROACHDB if its binary or image is available, else POSTGRESQL. Raises as `cockroach_program`."""
     if profile == KUBEADM:
         from lab.kubeadm import images
 

@@ -1,7 +1,7 @@
-"""Outages of the lab: every mode, on the lab's own links, packet filters and processes.
+"""Inject regional outages into the lab through its links, nftables rules and processes.
 
-All that breaks and all that heals are small shell scripts, each in one network namespace, so that three can run them:
-whoever made the outage, whoever finds its journal, and the timer in the lab's container that heals when nobody does.
+Recovery steps are shell scripts, so that the injecting process, `meshproof heal` and the dead-man timer inside the lab
+can all run them.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ from provision.outages.journaled import Course, Prepare
 from provision.outages.kubernetes import KubernetesOutages
 
 TABLE = "inet outage"
-"""The packet filter of an outage, wherever one is: what it is healed by deleting."""
+"""The nftables table that holds an outage's rules in each affected namespace."""
 
 TIMER = "outage-timer"
-"""What the dead-man timer's process is called."""
+"""The process name of the dead-man timer."""
 
 SCRIPT_WITHIN = timedelta(seconds=30)
 
@@ -45,14 +45,14 @@ _BEFORE_ALL_OTHERS = -300
 
 @dataclass(frozen=True)
 class LabRemedy:
-    """A script that undoes a part of an outage, and fails when it is not undone.
+    """A script that reverts part of an outage, and fails if it cannot.
 
     Attributes:
-        folder: the lab's.
-        netns: the network namespace that it runs in; "" for the lab's management network.
-        script: for `sh -eu`.
-        words: what it does, for people.
-        region: which region has all its own again when this and all others of it are done; "" for none.
+        folder: the lab's directory.
+        netns: the network namespace to run in; "" for the management namespace.
+        script: run with `sh -eu`.
+        words: the message reported on success.
+        region: the region that this step helps restore; "" if it is not specific to one.
     """
 
     kind: ClassVar[str] = "lab"
@@ -64,26 +64,21 @@ class LabRemedy:
     region: str = ""
 
     def apply(self) -> str:
-        """Run the script; when the lab is no more, neither is its outage. Raises OutageError."""
+        """Run the script unless the lab has stopped, and return a description. Raises OutageError."""
         lab = read_lab(LabFolder(Path(self.folder)))
         if lab is None or not lab.state.process.alive:
-            return f"{self.words}: the lab has ended"
+            return f"{self.words}: skipped, the lab is not running"
         run_script(lab, self.netns, self.script)
         return self.words
 
     @property
     def line(self) -> str:
-        """The same as a line of a shell script in the lab's container, which goes on whatever comes of it."""
+        """The remedy as a shell command for the dead-man timer, ignoring failure."""
         return f"{shlex.join(_in_namespace(self.netns, self.script))} || true"
 
 
 class LabOutages:
-    """How outages of one lab go.
-
-    Args:
-        lab: a running one.
-        fleet: the same as checks see it.
-    """
+    """Plans the outages of a running lab."""
 
     def __init__(self, lab: Lab, fleet: Fleet) -> None:
         self._lab = lab
@@ -93,56 +88,61 @@ class LabOutages:
 
     @property
     def courses(self) -> dict[OutageMode, Prepare]:
-        """How each mode is prepared."""
-        own: dict[OutageMode, Callable[[Sequence[LabRegion]], Course]] = {
+        """The planner for each outage mode."""
+        lab_modes: dict[OutageMode, Callable[[Sequence[LabRegion]], Course]] = {
             OutageMode.POWER: self._power,
-            OutageMode.ISOLATION: partial(self._cut, ways=("arriving", "leaving")),
-            OutageMode.ONE_WAY: partial(self._cut, ways=("leaving",)),
+            OutageMode.ISOLATION: partial(self._cut, directions=("inbound", "outbound")),
+            OutageMode.ONE_WAY: partial(self._cut, directions=("outbound",)),
             OutageMode.HANG: self._hang,
             OutageMode.CONTROL_PLANE: self._control_plane,
         }
-        return {**self._kubernetes.courses, **{mode: partial(self._timed, make=make) for mode, make in own.items()}}
+        return {
+            **self._kubernetes.courses,
+            **{mode: partial(self._timed, plan=plan) for mode, plan in lab_modes.items()},
+        }
 
-    def _timed(self, order: OutageOrder, *, make: Callable[[Sequence[LabRegion]], Course]) -> Course:
-        """The course with a timer that heals in this process's place; it is started first and dismissed last."""
-        course = make([self._topology.region(name) for name in order.regions])
-        remedies = [remedy for remedy in course.remedies if isinstance(remedy, LabRemedy)]
+    def _timed(self, request: OutageOrder, *, plan: Callable[[Sequence[LabRegion]], Course]) -> Course:
+        """Add a dead-man timer, which starts before the injection and is cancelled after all other remedies."""
+        steps = plan([self._topology.region(name) for name in request.regions])
+        remedies = [remedy for remedy in steps.remedies if isinstance(remedy, LabRemedy)]
         if not remedies:
-            return course
-        dismissal = (
+            return steps
+        cancel = (
             f"if read -r pid < {_TIMER_FILE}; then "
             f"if grep -q {TIMER} /proc/$pid/cmdline; then kill -- -$pid; fi; rm -f {_TIMER_FILE}; fi 2> /dev/null"
         )
-        healing = "\n".join(
+        timer_script = "\n".join(
             (
-                f"sleep {order.within.total_seconds():g}",
+                f"sleep {request.within.total_seconds():g}",
                 f"rm -f {_TIMER_FILE}",
                 *(remedy.line for remedy in remedies),
             )
         )
         log = self._lab.folder.logs / f"{TIMER}.log"
         start = (
-            f"setsid sh -c {shlex.quote(healing)} {TIMER} < /dev/null >> {shlex.quote(str(log))} 2>&1 &\n"
+            f"setsid sh -c {shlex.quote(timer_script)} {TIMER} < /dev/null >> {shlex.quote(str(log))} 2>&1 &\n"
             f"echo $! > {_TIMER_FILE}"
         )
 
-        def harm() -> tuple[PodEnd, ...]:
+        def inject() -> tuple[PodEnd, ...]:
             self._run("", start)
-            return course.harm()
+            return steps.harm()
 
-        return Course((*remedies, self._remedy("", dismissal, "the dead-man timer: dismissed")), harm)
+        return Course((*remedies, self._remedy("", cancel, "dead-man timer: cancelled")), inject)
 
     def _power(self, regions: Sequence[LabRegion]) -> Course:
-        """The region's links go dead before its processes do, so that nobody gets a last word from it."""
+        """Take the links down before killing the processes, so that peers receive no FIN or RST."""
         machines = [node for region in regions for node in region.nodes if self._topology.real_nodes]
-        pods = [self._pods(region) for region in regions]
+        prefixes = [self._pods(region) for region in regions]
 
-        def harm() -> tuple[PodEnd, ...]:
+        def inject() -> tuple[PodEnd, ...]:
             for region in regions:
-                self._run(region.router, self._cut_off(region, ("arriving", "leaving")) + _links(region, "down"))
+                self._run(region.router, self._cut_off(region, ("inbound", "outbound")) + _links(region, "down"))
             for region in regions:
                 self._run(region.router, f"{_each_port(region)} ip link show $port | grep -q 'state DOWN'; done")
-            self._run("", power_off(machines) if machines else shlex.join(python_module(_SIGNALLING, "KILL", *pods)))
+            self._run(
+                "", power_off(machines) if machines else shlex.join(python_module(_SIGNALLING, "KILL", *prefixes))
+            )
             return ()
 
         boot = (
@@ -154,115 +154,116 @@ class LabOutages:
             self._remedy(each.router, f"{_links(each, 'up')}{_NO_TABLE}", f"{each.name}: all links up", each.name)
             for each in regions
         )
-        return Course((*boot, *links), harm)
+        return Course((*boot, *links), inject)
 
-    def _cut(self, regions: Sequence[LabRegion], *, ways: Sequence[str]) -> Course:
-        """The region's router drops what comes from other regions, what goes to them, or both."""
+    def _cut(self, regions: Sequence[LabRegion], *, directions: Sequence[str]) -> Course:
+        """Drop cross-region traffic at the regions' routers in the given directions."""
 
-        def harm() -> tuple[PodEnd, ...]:
+        def inject() -> tuple[PodEnd, ...]:
             for region in regions:
-                self._run(region.router, self._cut_off(region, ways))
+                self._run(region.router, self._cut_off(region, directions))
             for region in regions:
-                self._see_cut(region, regions, ways)
+                self._see_cut(region, regions, directions)
             return ()
 
         return Course(
             tuple(
-                self._remedy(region.router, _NO_TABLE, f"{region.name}: its router drops nothing any more", region.name)
+                self._remedy(region.router, _NO_TABLE, f"{region.name}: partition rules removed", region.name)
                 for region in regions
             ),
-            harm,
+            inject,
         )
 
     def _hang(self, regions: Sequence[LabRegion]) -> Course:
-        """All processes of the region's database stand still."""
-        pods = [self._pods(region) for region in regions]
+        """Stop the regions' database processes with SIGSTOP."""
+        prefixes = [self._pods(region) for region in regions]
 
-        def signalled(action: str) -> str:
-            return shlex.join(python_module(_SIGNALLING, action, *pods))
+        def signal_command(action: str) -> str:
+            return shlex.join(python_module(_SIGNALLING, action, *prefixes))
 
-        def harm() -> tuple[PodEnd, ...]:
-            self._run("", signalled("STOP"))
+        def inject() -> tuple[PodEnd, ...]:
+            self._run("", signal_command("STOP"))
             return ()
 
         names = ", ".join(region.name for region in regions)
-        return Course((self._remedy("", signalled("CONT"), f"{names}: the database's processes go on"),), harm)
+        return Course((self._remedy("", signal_command("CONT"), f"{names}: database processes resumed"),), inject)
 
     def _control_plane(self, regions: Sequence[LabRegion]) -> Course:
-        """The API server refuses everybody in the lab: nodes and pods, and the lab's own parts that play theirs.
+        """Reject API connections from nodes, pods and simulated components.
 
-        The verifier's own way to it, a socket outside the lab, stays: what happens meanwhile is seen through it.
+        The verifier's socket on the host stays reachable, so that it can observe the outage.
         """
         exempt = f"ip saddr != {OPERATOR} " if self._topology.real_nodes else ""
-        doors = [("", [API_SERVER_PORT + region.index for region in regions], "127.0.0.1")]
-        doors += [
+        listeners = [("", [API_SERVER_PORT + region.index for region in regions], "127.0.0.1")]
+        listeners += [
             (node.netns, [API_SERVER_PORT], str(node.address))
             for region in regions
             for node in region.nodes
             if node.is_control_plane
         ]
 
-        def harm() -> tuple[PodEnd, ...]:
-            for place, ports, _ in doors:
-                closed = f"{exempt}tcp dport {_set(ports)} counter reject with tcp reset"
-                self._run(place, _load(f"chain api {{ {_hook('input')} {closed}; }}"))
-            for place, ports, address in doors:
+        def inject() -> tuple[PodEnd, ...]:
+            for namespace, ports, _ in listeners:
+                reject = f"{exempt}tcp dport {_set(ports)} counter reject with tcp reset"
+                self._run(namespace, _load(f"chain api {{ {_hook('input')} {reject}; }}"))
+            for namespace, ports, address in listeners:
                 for port in ports:
-                    opened = f"timeout 2 bash -c ': < /dev/tcp/{address}/{port}' 2> /dev/null"
-                    self._run(place, f"! {opened} && {_counted('api')}")
+                    connect = f"timeout 2 bash -c ': < /dev/tcp/{address}/{port}' 2> /dev/null"
+                    self._run(namespace, f"! {connect} && {_counted('api')}")
             return ()
 
         names = ", ".join(region.name for region in regions)
         return Course(
             tuple(
-                self._remedy(place, _NO_TABLE, f"{names}: API server open at {address}") for place, _, address in doors
+                self._remedy(namespace, _NO_TABLE, f"{names}: API server unblocked at {address}")
+                for namespace, _, address in listeners
             ),
-            harm,
+            inject,
         )
 
-    def _cut_off(self, region: LabRegion, ways: Sequence[str]) -> str:
-        """The router's filter: other regions' packets by their peerings, or round by the internet."""
+    def _cut_off(self, region: LabRegion, directions: Sequence[str]) -> str:
+        """Return a script that drops cross-region traffic over both the peerings and the internet."""
         others = [other for other in self._topology.regions if other is not region]
         peerings = _set(f'"{other.name}"' for other in self._topology.neighbours(region.name))
         public = _set(other.public_network for other in others)
         chains = {
-            "arriving": f"{_hook('prerouting')} iifname {peerings} counter drop; "
+            "inbound": f"{_hook('prerouting')} iifname {peerings} counter drop; "
             f'iifname "{INTERNET}" ip saddr {public} counter drop;',
-            "leaving": f"{_hook('postrouting')} oifname {peerings} counter drop; "
+            "outbound": f"{_hook('postrouting')} oifname {peerings} counter drop; "
             f'oifname "{INTERNET}" ip daddr {public} counter drop;',
         }
-        return _load(*(f"chain {way} {{ {chains[way]} }}" for way in ways))
+        return _load(*(f"chain {direction} {{ {chains[direction]} }}" for direction in directions))
 
-    def _see_cut(self, region: LabRegion, lost: Sequence[LabRegion], ways: Sequence[str]) -> None:
-        """A ping from another region is lost, and it is this filter that took it; the region's own nodes answer."""
+    def _see_cut(self, region: LabRegion, lost: Sequence[LabRegion], directions: Sequence[str]) -> None:
+        """Verify that the outage's rules drop a cross-region ping, while a ping within the region succeeds."""
         first = region.nodes[0].address
-        # One that is cut off, too, would lose the ping at its own end.
+        # Prefer a surviving region: an isolated one would drop the ping at its own router.
         other = min((each for each in self._topology.regions if each is not region), key=lost.__contains__)
         self._run(other.nodes[0].netns, f"! ping -q -c 1 -W 1 {first} > /dev/null")
         self._run(region.nodes[-1].netns, f"ping -q -c 1 -W 2 {first} > /dev/null")
-        self._run(region.router, _counted(ways[0]))
+        self._run(region.router, _counted(directions[0]))
 
     def _pods(self, region: LabRegion) -> str:
-        """How the network namespaces of the region's database pods begin, those of its stores among them."""
+        """Return the netns name prefix of the region's database and DCS pods."""
         return f"{region.name}.{self._plan.namespace(region.name)}."
 
-    def _remedy(self, place: str, script: str, words: str, region: str = "") -> LabRemedy:
-        return LabRemedy(str(self._lab.folder.path), place, script, words, region)
+    def _remedy(self, namespace: str, script: str, description: str, region: str = "") -> LabRemedy:
+        return LabRemedy(str(self._lab.folder.path), namespace, script, description, region)
 
-    def _run(self, place: str, script: str) -> None:
-        run_script(self._lab, place, script)
+    def _run(self, namespace: str, script: str) -> None:
+        run_script(self._lab, namespace, script)
 
 
-def run_script(lab: Lab, place: str, script: str) -> None:
-    """Run a script in a network namespace of the lab; "" is that of its management.
+def run_script(lab: Lab, namespace: str, script: str) -> None:
+    """Run a shell script in one of the lab's network namespaces; "" is the management namespace.
 
     Raises:
-        OutageError: it failed, or the lab does not run.
+        OutageError: the script failed or timed out, or the lab is not running.
     """
-    where = f"{lab.state.name}: {place or 'management'}"
+    where = f"{lab.state.name}: {namespace or 'management'}"
     try:
-        argv = Entry(lab).into_container(_in_namespace(place, script))
-        done = subprocess.run(
+        argv = Entry(lab).into_container(_in_namespace(namespace, script))
+        result = subprocess.run(
             argv,
             stdin=subprocess.DEVNULL,
             capture_output=True,
@@ -273,23 +274,23 @@ def run_script(lab: Lab, place: str, script: str) -> None:
     except ProvisionError as error:
         raise OutageError(error.what, where=where, observed=error.observed, remedy=error.remedy) from None
     except subprocess.TimeoutExpired:
-        raise OutageError("a command of an outage does not end", where=where, observed=script) from None
-    if done.returncode:
-        said = (done.stderr or done.stdout).strip()[-800:]
+        raise OutageError("outage command timed out", where=where, observed=script) from None
+    if result.returncode:
+        output = (result.stderr or result.stdout).strip()[-800:]
         raise OutageError(
-            "a command of an outage failed, or did not have its effect",
+            "outage command failed or had no effect",
             where=where,
-            observed=f"{script.strip()}\n{said or f'exit code {done.returncode}'}",
+            observed=f"{script.strip()}\n{output or f'exit code {result.returncode}'}",
         )
 
 
-def _in_namespace(place: str, script: str) -> list[str]:
+def _in_namespace(namespace: str, script: str) -> list[str]:
     argv = ["sh", "-euc", script]
-    return netns.command(place, argv) if place else argv
+    return netns.command(namespace, argv) if namespace else argv
 
 
 def _load(*chains: str) -> str:
-    """A script that loads the outage's packet filter."""
+    """Return a script that replaces the outage table."""
     lines = (f"table {TABLE}", f"delete table {TABLE}", f"table {TABLE} {{", *chains, "}")
     return "\n".join(("nft -f - << 'END'", *lines, "END", ""))
 
@@ -299,12 +300,12 @@ def _hook(name: str) -> str:
 
 
 def _counted(chain: str) -> str:
-    """A script that succeeds when a rule of the chain has met a packet."""
+    """Return a command that succeeds if a rule in the chain has matched a packet."""
     return f"nft list chain {TABLE} {chain} | grep -q 'packets [1-9]'"
 
 
 def _each_port(region: LabRegion) -> str:
-    """The head of a loop over the router's ports that the region's nodes are plugged into."""
+    """Return the head of a shell loop over the nodes' bridge ports."""
     return f"for port in {' '.join(node.alias for node in region.nodes)}; do"
 
 

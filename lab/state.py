@@ -1,4 +1,4 @@
-"""The labs of this user: where they are, which still run, and how one is ended without a trace."""
+"""Register, list, stop and remove the current user's labs."""
 
 from __future__ import annotations
 
@@ -25,25 +25,23 @@ from provision.process import Process
 
 STARTING = "starting"
 DEAD = "dead"
-"""What a lab without a living process is: its folder is all that is left of it."""
+"""The lab's processes have exited, but its directory remains."""
 
 END_DEADLINE = timedelta(seconds=30)
 
 
 @dataclass(frozen=True)
 class LabState:
-    """What is written down about a lab when it is launched.
+    """The content of state.json.
 
     Attributes:
-        name: the lab's name.
-        profile: which profile it has.
-        process: the outer `unshare`; when it ends, so does the lab.
-        user_namespace: whether the lab has a user namespace of its own (it need not when root runs it).
-        created: when, in RFC 3339 form.
-        api: URL of each region's API server; empty until the lab has a process of its own.
-        api_server: what serves the API: "kube-apiserver v1.36.3 and etcd 3.6.8"; empty for the lab's own.
-        coredns: "CoreDNS 1.12.1" where it runs itself; empty where another server plays it.
-        cgroups: the directories of its cgroups, if its nodes are real.
+        process: the outer `unshare` process; the lab stops when it exits.
+        user_namespace: whether the lab runs in a user namespace, which is optional for root.
+        created: RFC 3339 timestamp.
+        api: API server URL by region; empty until the container starts.
+        api_server: such as "kube-apiserver v1.36.3 and etcd 3.6.8"; empty if simulated.
+        coredns: such as "CoreDNS 1.12.1"; empty if simulated.
+        cgroups: the cgroup directories of a kubeadm lab.
     """
 
     name: str
@@ -59,14 +57,14 @@ class LabState:
 
 @dataclass(frozen=True)
 class Lab:
-    """A lab that has a folder, running or not."""
+    """A registered lab, running or not."""
 
     folder: LabFolder
     state: LabState
 
     @property
     def stage(self) -> str:
-        """A `Stage`, or "starting" before the first, or "dead"."""
+        """The latest `Stage` value, "starting" or "dead"."""
         reached = milestones(self.folder.stages)
         if reached and reached[-1].stage is Stage.FAILED:
             return Stage.FAILED.value
@@ -76,26 +74,21 @@ class Lab:
 
     @property
     def container(self) -> Process:
-        """Process 1 of the lab, through which its namespaces can be entered.
-
-        Raises:
-            ProvisionError: the lab does not run.
-        """
-        # A lab that is only claimed has its launcher for a process, whose children are none of ours.
+        """The lab's PID 1, the target for `nsenter`. Raises ProvisionError if the lab is not running."""
+        # Until the container starts, `process` is the launcher, whose children are unrelated.
         children = children_of(self.state.process) if self.state.api else ()
         if not children:
             raise ProvisionError(
-                "this lab does not run",
+                "the lab is not running",
                 where=self.state.name,
-                observed=f"it is {self.stage}",
-                remedy=f"meshproof lab down {self.state.name}, then up again; "
-                f"what it said last is in {self.folder.logs}",
+                observed=f"state: {self.stage}",
+                remedy=f"check {self.folder.logs}, then run `meshproof lab down {self.state.name}` and start it again",
             )
         return children[0]
 
 
 def children_of(process: Process) -> tuple[Process, ...]:
-    """Its running children. psutil would read the whole process table, on every entry into a lab."""
+    """Return the running children, without scanning the whole process table as psutil would."""
     if process.alive:
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             text = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text()
@@ -104,14 +97,14 @@ def children_of(process: Process) -> tuple[Process, ...]:
 
 
 def write_state(folder: LabFolder, state: LabState) -> None:
-    """Write state.json so that a reader sees all of it or nothing."""
-    draft = folder.state.with_suffix(".new")
-    draft.write_text(json.dumps(asdict(state), indent=2) + "\n")
-    draft.replace(folder.state)
+    """Write state.json atomically."""
+    temporary = folder.state.with_suffix(".new")
+    temporary.write_text(json.dumps(asdict(state), indent=2) + "\n")
+    temporary.replace(folder.state)
 
 
 def read_lab(folder: LabFolder) -> Lab | None:
-    """The lab in that folder, or None when there is none, or none that can be understood."""
+    """Load a lab, or return None if its state.json is missing or invalid."""
     try:
         data = json.loads(folder.state.read_text())
         return Lab(folder, LabState(**{**data, "process": Process(**data["process"])}))
@@ -120,35 +113,31 @@ def read_lab(folder: LabFolder) -> Lab | None:
 
 
 def all_labs() -> tuple[Lab, ...]:
-    """Every named lab of this user, by name."""
+    """Return the user's named labs, sorted by name."""
     root = labs_root()
     folders = sorted(path for path in root.iterdir() if path.is_dir()) if root.is_dir() else []
     return tuple(lab for lab in (read_lab(LabFolder(path)) for path in folders) if lab)
 
 
 def find_lab(name: str) -> Lab:
-    """The lab of that name.
-
-    Raises:
-        ProvisionError: there is none; the text names those that there are.
-    """
+    """Return the named lab. Raises ProvisionError if it does not exist."""
     labs = {lab.state.name: lab for lab in all_labs()}
     if name in labs:
         return labs[name]
-    known = ", ".join(labs) or "none"
+    names = ", ".join(labs) or "none"
     raise ProvisionError(
-        f"no lab of that name{did_you_mean(name, labs)}",
+        f"no such lab{did_you_mean(name, labs)}",
         where=name,
-        expected=f"one of the labs that there are: {known}",
+        expected=f"an existing lab: {names}",
         remedy=f"meshproof lab up lab:PROFILE --name {name}",
     )
 
 
 def claim(name: str) -> LabFolder:
-    """Make the folder of a new named lab; what a dead lab of that name left behind is removed first.
+    """Reserve a name and create its directory, replacing that of a dead lab.
 
     Raises:
-        ProvisionError: a lab of that name runs, or is just being started.
+        ProvisionError: a lab with this name is starting or running.
     """
     root = labs_root()
     root.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -157,7 +146,7 @@ def claim(name: str) -> LabFolder:
         lab = read_lab(folder)
         if lab and lab.state.process.alive:
             raise ProvisionError(
-                "a lab of that name is there already",
+                "the lab already exists",
                 where=name,
                 observed=f"{lab.stage}, since {lab.state.created}",
                 remedy=f"use it, or meshproof lab down {name}, or choose another --name",
@@ -165,7 +154,7 @@ def claim(name: str) -> LabFolder:
         if folder.path.exists():
             shutil.rmtree(folder.path)
         folder.path.mkdir(mode=0o700)
-        # Until the lab has a process of its own, it stands and falls with the one that starts it.
+        # The launcher's PID holds the reservation until the container starts.
         starting = LabState(
             name=name,
             profile="",
@@ -179,57 +168,49 @@ def claim(name: str) -> LabFolder:
 
 
 def forget(folder: LabFolder) -> None:
-    """Delete the folder of a lab that has ended, or never came to be."""
+    """Delete the directory of a lab that is not running."""
     shutil.rmtree(folder.path, ignore_errors=True)
 
 
 def end(lab: Lab) -> None:
-    """Kill the lab and wait until the kernel has let go of all of it. Safe to call on a lab that is dead.
-
-    Raises:
-        ProvisionError: a process of it is still there after END_DEADLINE.
-    """
+    """Kill the lab, if it is running, and wait for its processes. Raises ProvisionError after `END_DEADLINE`."""
     outer = lab.state.process
-    # Process 1 of a PID namespace is not gone before everything in its namespace is. The outer process waits for it:
-    # killed first, it would leave that to the host's init.
+    # Kill PID 1 first: it exits only after all other processes in its namespace. Killing the outer process first would
+    # leave PID 1 to be reaped by the host's init.
     inner = children_of(outer) if lab.state.api else ()
-    doomed = [process for process in (*inner, outer) if process.pid != os.getpid()]
-    if not all(list(map(_kill, doomed))):
+    targets = [process for process in (*inner, outer) if process.pid != os.getpid()]
+    if not all(list(map(_kill, targets))):
         raise ProvisionError(
-            "the lab's processes do not end",
+            "the lab's processes did not exit",
             where=lab.state.name,
-            observed=f"process {outer.pid} was killed and is still there",
-            cause="a process of it waits in the kernel",
-            remedy=f"look at it with `ps -o pid,stat,wchan --ppid {outer.pid}`",
+            observed=f"process {outer.pid} still exists after SIGKILL",
+            cause="a process is in uninterruptible sleep",
+            remedy=f"inspect it with `ps -o pid,stat,wchan --ppid {outer.pid}`",
         )
     with contextlib.suppress(ChildProcessError):
-        os.waitpid(outer.pid, 0)  # ours, when this process launched it
+        os.waitpid(outer.pid, 0)  # reap it if this process is its parent
     cgroups.remove(map(Path, lab.state.cgroups))
 
 
 def remove(lab: Lab) -> None:
-    """End the lab and delete its folder.
-
-    Raises:
-        ProvisionError: a process of it does not end; the folder stays then.
-    """
+    """Stop the lab and delete its directory. Raises ProvisionError, and keeps the directory, if it does not stop."""
     end(lab)
     forget(lab.folder)
 
 
 def _kill(process: Process) -> bool:
-    """Kill it and wait for its end; True when it has ended."""
+    """Send SIGKILL and return whether the process exited in time."""
     try:
         descriptor = os.pidfd_open(process.pid)
     except ProcessLookupError:
         return True
     try:
-        if not process.alive:  # asked after the descriptor was opened: the number cannot change hands any more
+        if not process.alive:  # check after pidfd_open to rule out PID reuse
             return True
         signal.pidfd_send_signal(descriptor, signal.SIGKILL)
-        ended = select.poll()
-        ended.register(descriptor, select.POLLIN)
-        return bool(ended.poll(END_DEADLINE / timedelta(milliseconds=1)))
+        poller = select.poll()
+        poller.register(descriptor, select.POLLIN)
+        return bool(poller.poll(END_DEADLINE / timedelta(milliseconds=1)))
     except ProcessLookupError:
         return True
     finally:

@@ -1,8 +1,7 @@
-"""The lab as numbers and names: which regions, routers, nodes and addresses a lab of a given profile and size has.
+"""Compute the regions, nodes, CIDRs and addresses of a lab from its profile and size.
 
-Pure arithmetic, shared by everything that builds, feeds or breaks the lab. The figures of the first three regions
-are those of two published environments, tigera-solutions/calico-cockroachdb-service-federation on AWS and
-cockroachlabs-field/cockroachdb-multiregion-k3s-ciliumcni-azure; further regions continue the series.
+The first three regions match two published environments, tigera-solutions/calico-cockroachdb-service-federation (AWS)
+and cockroachlabs-field/cockroachdb-multiregion-k3s-ciliumcni-azure. Further regions continue the series.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ from analysis.formation.members import WORKLOADS_DATABASE
 from provision.lab_options import AWS_CALICO, AZURE_CILIUM, KUBEADM, PolicyPeers, Timers
 
 SIMULATED = (AWS_CALICO, AZURE_CILIUM)
-"""The profiles whose Kubernetes is the lab's own. They need no privileges, and faults are planted in them."""
+"""The profiles with simulated Kubernetes. They need no privileges and support fault injection."""
 
 AWS_REGIONS = (
     "us-east-1",
@@ -72,7 +71,7 @@ VXLAN_PORT = 4789
 VXLAN_VNI = 4096
 CILIUM_PORT = 8472
 CILIUM_VNI = 2
-"""In Cilium's tunnels the identifier is the sender's security identity; the lab's carry this one, `world`."""
+"""Cilium uses the source's security identity as the VNI; the lab always sends `world`."""
 
 FIRST_STORE_PORT = 32379
 FIRST_DNS_PORT = 31449
@@ -89,46 +88,45 @@ _NO_REDUNDANCY = Waiver(
 INTERNET = "internet"
 EGRESS = EgressTarget(IPv4Address("198.51.100.10"), 80)
 OPERATOR = IPv4Address("198.51.100.20")
-"""Where the people who run the clusters come from: SSH and the Kubernetes API are open to it."""
+"""The administrators' source address, which may reach SSH and the Kubernetes API."""
 
 STRANGER = IPv4Address("198.51.100.66")
-"""Anybody else on the internet."""
+"""An internet address that no security group allows."""
 
 AWS, AZURE = "aws", "azure"
 _PUBLIC_ADDRESSES = IPv4Network("198.18.0.0/16")
-"""RFC 2544 keeps 198.18.0.0/15 for such networks; each region has a /24 of it."""
+"""Part of the RFC 2544 benchmarking block; each region has a /24."""
 
 _BULK_BYTES = 4 << 20
 _DNS_CHANGE = timedelta(seconds=10)
-"""Names are kept for a fifth of the time that the published Corefiles keep them for, so changes are seen sooner."""
+"""The lab's DNS TTL is a fifth of that in the published Corefiles, so changes propagate sooner."""
 
 _RTO = timedelta(seconds=40)
 """Twice Patroni's TTL, which starts over if etcd has to elect a leader first."""
 
 _REJOIN = timedelta(seconds=90)
-"""The lab's database is a few megabytes and its machine's own: a member that returns has nothing to fetch from far."""
+"""The database holds only a few megabytes, so a returning member catches up quickly."""
 
 _EXTERNAL_NAME = "www.example.net"
 _DATABASE_CPU, _DATABASE_MEMORY, _DATABASE_STORAGE = 500, 1 << 30, 1 << 30
-"""What a database pod asks for: half a processor, 1 GiB and as large a volume, of which no process takes notice."""
+"""Resource requests of a database pod, in millicores and bytes. Simulated nodes do not enforce them."""
 
 DATABASE_REPLICAS = {COCKROACHDB: 3, POSTGRESQL: 1}
-"""Pods in each region, by engine. The stand-in needs a vote in each region and no more."""
+"""Pods per region, by engine."""
 
 
 @dataclass(frozen=True)
 class LabNode:
-    """A node. Its network namespace has its name; `alias` is the short name inside the region ("node-2").
+    """A lab node.
 
     Attributes:
-        number: from 1, which is a control plane in every profile.
-        address: InternalIP, on eth0.
-        public_address: what the internet knows it by; its region's gateway translates.
-        block: the block of pod addresses that the node owns from the start.
-        tunnel_address: the node's own address in its block: that of Calico's tunnel device, or Cilium's internal one.
-        tunnel_mac: MAC address of the tunnel device.
-        is_control_plane: whether the cluster's servers run on it.
-        is_reflector: whether it reflects BGP routes.
+        number: starts at 1; node 1 is always a control plane node.
+        alias: the short name within the region, such as "node-2".
+        address: the InternalIP, on eth0.
+        public_address: translated 1:1 by the region's internet gateway.
+        block: the node's initial pod CIDR.
+        tunnel_address: Calico's tunnel address or the CiliumInternalIP, within `block`.
+        is_reflector: whether the node is a BGP route reflector.
     """
 
     region: str
@@ -151,7 +149,7 @@ class LabNode:
 
 @dataclass(frozen=True)
 class LabRegion:
-    """A region: one VPC or VNet with its router, one subnet, one cluster. `plan` holds the ranges."""
+    """A VPC or VNet with one router, one subnet and one cluster; `plan` holds the CIDRs."""
 
     index: int
     plan: RegionPlan
@@ -169,33 +167,33 @@ class LabRegion:
 
     @property
     def gateway(self) -> IPv4Address:
-        """The router's address in the node subnet: its first."""
+        """The router's address, the first in the node subnet."""
         return self.plan.node_cidr[1]
 
     @property
     def public_network(self) -> IPv4Network:
-        """The public addresses that lead to the region's internet gateway."""
+        """The public CIDR routed to the region's internet gateway."""
         return _public_network(self.index)
 
     @property
     def store_port(self) -> int:
-        """Cilium: the port on every node at which other clusters reach this one's store."""
+        """The NodePort of Cilium's clustermesh-apiserver."""
         return FIRST_STORE_PORT + self.index
 
     @property
     def store_host(self) -> str:
-        """Cilium: the name that other clusters know this one's store by."""
+        """The host name that remote clusters use for the clustermesh-apiserver."""
         return f"{self.plan.cluster_name}.{MESH_DOMAIN}"
 
     @property
     def dns_port(self) -> int:
-        """Cilium: the port on every node at which other clusters reach this one's DNS."""
+        """The NodePort of kube-dns, used if ClusterIPs are not routed between clusters."""
         return FIRST_DNS_PORT + self.index
 
 
 @dataclass(frozen=True)
 class Peering:
-    """A peering of two networks: a link between two routers with a link-local /30 of its own."""
+    """A VPC peering: a link-local /30 between the routers of regions `a` and `b`."""
 
     a: str
     b: str
@@ -205,14 +203,13 @@ class Peering:
 
 @dataclass(frozen=True)
 class LabTopology:
-    """A whole lab.
+    """The complete description of a lab.
 
     Attributes:
-        profile: the key of its profile in `TOPOLOGIES`.
-        cloud: the one that it plays, AWS or AZURE.
-        database: whether the database's pods run the database; else they do nothing but have names and addresses.
-        engine: which one it is, or would be.
-        policy_peers: Calico: by what policy knows the pods of other clusters.
+        profile: a key of `TOPOLOGIES`.
+        cloud: the simulated cloud, AWS or AZURE.
+        database: whether the database pods run `engine` or are idle placeholders.
+        policy_peers: how Calico policies identify remote pods.
     """
 
     profile: str
@@ -252,22 +249,22 @@ class LabTopology:
         )
 
     def peerings_of(self, region: str) -> tuple[Peering, ...]:
-        """The peerings that end in that region."""
+        """Return the region's peerings."""
         return tuple(peering for peering in self.peerings if region in (peering.a, peering.b))
 
     def neighbours(self, region: str) -> tuple[LabRegion, ...]:
-        """The regions at the other ends of those peerings, in their order."""
-        return tuple(self.region(each.b if region == each.a else each.a) for each in self.peerings_of(region))
+        """Return the region's peers, in the order of `peerings_of`."""
+        return tuple(self.region(link.b if region == link.a else link.a) for link in self.peerings_of(region))
 
     def region(self, name: str) -> LabRegion:
-        """The region of that name. Raises KeyError when there is none."""
+        """Return the named region. Raises KeyError if it is unknown."""
         for region in self.regions:
             if region.name == name:
                 return region
         raise KeyError(name)
 
     def to_spec(self) -> dict[str, str | int]:
-        """What was asked for, as JSON data: everything else follows from it. `topology_from_spec` reads it."""
+        """Return the JSON parameters from which `topology_from_spec` rebuilds the topology."""
         return {
             "profile": self.profile,
             "name": self.name,
@@ -282,7 +279,7 @@ class LabTopology:
 
     @property
     def plan(self) -> Plan:
-        """What the lab promises to be: the plan that its facts are judged against."""
+        """The plan against which the lab is verified."""
         return Plan(
             name=self.name,
             profile=self.profile,
@@ -298,7 +295,7 @@ class LabTopology:
                 cpu=_DATABASE_CPU,
                 memory=_DATABASE_MEMORY,
                 storage=_DATABASE_STORAGE,
-                # With two regions, the one that is left would be no majority.
+                # One of two regions is not a quorum.
                 must_survive=(WORKLOADS_DATABASE,) if len(self.regions) > 2 else (),
             ),
             policy=POLICY,
@@ -324,11 +321,11 @@ POLICY = PolicyPlan(
         AllowedFlow(DATABASE, STORE, (2379,), same_region=True),
     ),
 )
-"""What policy is for in a lab. The store is what the stand-in keeps its leases in."""
+"""The lab's intended network policy. The role "store" is Patroni's DCS."""
 
 
 class TopologyBuilder(Protocol):
-    """Makes the topology of a profile; every number has the published environment's as its default."""
+    """Builds a profile's topology; the defaults match the published environment."""
 
     def __call__(
         self,
@@ -356,17 +353,17 @@ def aws_calico(
     engine: str = POSTGRESQL,
     policy_peers: PolicyPeers = PolicyPeers.FEDERATION,
 ) -> LabTopology:
-    """The `aws-calico` profile.
+    """Return an `aws-calico` topology.
 
     Args:
-        name: the lab's name, also the environment's.
-        regions: how many regions, 2 to 8.
-        nodes: nodes in each region, the control plane included, 1 to 200.
-        pods: sample workload pods on each node.
-        timers: which BGP timers to run with.
-        database: whether the database is to run.
-        engine: which database, COCKROACHDB or POSTGRESQL.
-        policy_peers: by what policy knows the pods of other clusters.
+        name: the name of the lab and its environment.
+        regions: 2 to 8.
+        nodes: per region, including the control plane; 1 to 200.
+        pods: sample pods per node; 0 to 50.
+        timers: the BGP timer preset.
+        database: whether to run the database.
+        engine: COCKROACHDB or POSTGRESQL.
+        policy_peers: how policies identify remote pods.
 
     Raises:
         ValueError: a number is out of range.
@@ -397,18 +394,16 @@ def azure_cilium(
     engine: str = POSTGRESQL,
     policy_peers: PolicyPeers = PolicyPeers.FEDERATION,
 ) -> LabTopology:
-    """The `azure-cilium` profile. Its arguments have the same meaning as those of `aws_calico`.
+    """Return an `azure-cilium` topology; see `aws_calico` for the arguments.
 
     Raises:
-        ValueError: a number is out of range, or BGP timers or network sets are asked for.
+        ValueError: a number is out of range, or a Calico-only option is set.
     """
     _check_size(regions, nodes, pods)
     if policy_peers is not PolicyPeers.FEDERATION:
-        raise ValueError(
-            f"network sets are Calico's: a lab of the profile {AZURE_CILIUM} knows pods by their identities"
-        )
+        raise ValueError(f"profile {AZURE_CILIUM} does not support Calico network sets")
     if timers is not Timers.FAST:
-        raise ValueError(f"there is no BGP in a lab of the profile {AZURE_CILIUM}, so it takes no timers")
+        raise ValueError(f"profile {AZURE_CILIUM} has no BGP timers")
     return LabTopology(
         profile=AZURE_CILIUM,
         cloud=AZURE,
@@ -423,25 +418,24 @@ def azure_cilium(
 
 
 def kubeadm(name: str, *, nodes: int = 2, **options: Any) -> LabTopology:
-    """The `kubeadm` profile: the networks of `aws_calico`, whose arguments it takes, with native routing.
+    """Return a `kubeadm` topology: the VPCs and arguments of `aws_calico`, with native routing.
 
     Raises:
-        ValueError: a number is out of range, or BGP timers or network sets are asked for.
+        ValueError: a number is out of range, or a Calico-only option is set.
     """
     if not 2 <= nodes <= MAX_REAL_NODES:
-        raise ValueError(f"a region of the profile {KUBEADM} has 2 to {MAX_REAL_NODES} nodes, not {nodes}")
+        raise ValueError(f"a {KUBEADM} region has 2 to {MAX_REAL_NODES} nodes, not {nodes}")
     aws = aws_calico(name, nodes=nodes, **options)
     if (aws.timers, aws.policy_peers) != (Timers.FAST, PolicyPeers.FEDERATION):
-        raise ValueError(f"BGP timers and network sets are Calico's, and the profile {KUBEADM} has no Calico")
+        raise ValueError(f"profile {KUBEADM} does not support BGP timers or Calico network sets")
     return replace(aws, profile=KUBEADM, cni=Cni.NATIVE, regions=tuple(map(_native_region, aws.regions)))
 
 
 TOPOLOGIES: Mapping[str, TopologyBuilder] = {AWS_CALICO: aws_calico, AZURE_CILIUM: azure_cilium, KUBEADM: kubeadm}
-"""The builder of every profile's topology, by the profile's name."""
 
 
 def topology_from_spec(spec: Mapping[str, Any]) -> LabTopology:
-    """The topology that `LabTopology.to_spec` described.
+    """Rebuild a topology from the output of `LabTopology.to_spec`.
 
     Raises:
         ValueError: the profile is not known, or a number is out of range.
@@ -462,7 +456,7 @@ def topology_from_spec(spec: Mapping[str, Any]) -> LabTopology:
 
 
 def vtep_mac(node: IPv4Address) -> str:
-    """The MAC address of a Cilium node's tunnel device, which the other nodes know from the node's address alone."""
+    """Derive a Cilium node's VTEP MAC address from its IP address, so that peers need no lookup."""
     return "66:c1:" + ":".join(f"{byte:02x}" for byte in node.packed)
 
 
@@ -498,7 +492,7 @@ def _aws_region(index: int, node_count: int) -> LabRegion:
 
 
 def _aws_node(index: int, plan: RegionPlan, number: int, blocks: Sequence[IPv4Network]) -> LabNode:
-    """The first node is the control plane and the reflector. Calico leaves the pool's first block to nobody here."""
+    """Node 1 is the control plane and route reflector. The pool's first block stays unallocated."""
     block = blocks[number]
     return LabNode(
         region=plan.name,
@@ -546,7 +540,7 @@ def _azure_region(index: int, node_count: int) -> LabRegion:
 
 
 def _azure_node(index: int, plan: RegionPlan, number: int, blocks: Sequence[IPv4Network]) -> LabNode:
-    """All nodes are servers of k3s. Azure keeps the first four addresses of a subnet to itself."""
+    """Every node is a k3s server. Azure reserves the first four addresses of a subnet."""
     address, block = plan.node_cidr[3 + number], blocks[number - 1]
     return LabNode(
         region=plan.name,

@@ -1,8 +1,7 @@
-"""`python -m lab.boot.agents CONFIG.json`: everything of a cluster that is not the API server, for all clusters.
+"""Run the simulated kubelets, controllers, CNI, kube-proxy and DNS controllers of all lab clusters.
 
-Kubelets, controllers, the CNI, kube-proxy and DNS records: each part is an API client with its own identity, and
-knows the others only through the API. They share a process to save memory and nothing else. The configuration is
-`agents_config.AgentsConfig` as JSON.
+Usage: `python -m lab.boot.agents CONFIG.json` (see `AgentsConfig`). The components share a process to save memory. Each
+has its own identity and communicates only through the Kubernetes API.
 """
 
 from __future__ import annotations
@@ -35,14 +34,14 @@ from lab.topology import LabRegion
 
 
 class Agents:
-    """All agents of a lab."""
+    """The simulated components of all clusters, except the API servers."""
 
     def __init__(self, config: AgentsConfig) -> None:
         self._config = config
         self._fabric_ready = asyncio.Event()
 
     async def run(self) -> None:
-        """Run until cancelled, or until one of them fails: half a lab would only give wrong verdicts."""
+        """Run until cancelled or until a component fails; a partial lab would produce wrong verdicts."""
         regions = self._config.topology.regions
         async with AsyncExitStack() as clients, asyncio.TaskGroup() as tasks:
             tasks.create_task(self._await_fabric())
@@ -51,12 +50,12 @@ class Agents:
             for region in regions:
                 access = self._config.cluster(region.name)
                 await _await_server(access.server)
-                for who in module.IDENTITIES:
-                    mesh_clients[region.name, who] = await clients.enter_async_context(_client(access, who))
+                for identity in module.IDENTITIES:
+                    mesh_clients[region.name, identity] = await clients.enter_async_context(_client(access, identity))
             mesh = module.create(self._config.topology, mesh_clients, self._fabric_ready)
             tasks.create_task(mesh.run())
             tasks.create_task(self._run_kubelets([self._agent_cluster(region, mesh) for region in regions]))
-            # The rest has time: what has to find its peers, BIRD or the stores' readers, is under way.
+            # Let the CNI start first: its BGP sessions and kvstore connections are on the critical path.
             await mesh.synced()
             for region in regions:
                 access = self._config.cluster(region.name)
@@ -66,14 +65,14 @@ class Agents:
                 tasks.create_task(run_controllers(access.server, ca=access.ca, token=token, host_tree=host_tree))
 
     async def _run_kubelets(self, clusters: list[AgentCluster]) -> None:
-        # Pods on their nodes' network enter namespaces that the fabric makes.
+        # hostNetwork pods need the nodes' network namespaces.
         await self._fabric_ready.wait()
         for node in self._config.topology.nodes:
             resolver = host_tree(node.name) / "etc/resolv.conf"
             resolver.parent.mkdir(parents=True, exist_ok=True)
             resolver.write_text(RESOLV_CONF)
-        known = Images(images.container_argv, images.container_programs, Path(images.python_interpreter()))
-        await run_node_agents(clusters, images=known, folder=INSIDE / "pods")
+        image_catalog = Images(images.container_argv, images.container_programs, Path(images.python_interpreter()))
+        await run_node_agents(clusters, images=image_catalog, folder=INSIDE / "pods")
 
     def _agent_cluster(self, region: LabRegion, mesh: Mesh) -> AgentCluster:
         access = self._config.cluster(region.name)
@@ -94,13 +93,13 @@ class Agents:
         )
 
     def _start_services(
-        self, tasks: asyncio.TaskGroup, client: ApiClient, region: LabRegion, elsewhere: FarEndpoints
+        self, tasks: asyncio.TaskGroup, client: ApiClient, region: LabRegion, remote_endpoints: FarEndpoints
     ) -> None:
-        """kube-proxy and the DNS records, which are made from the same objects."""
+        """Start kube-proxy and the DNS controller, which share their watches."""
         services, slices = Reflector(client, SERVICES), Reflector(client, ENDPOINT_SLICES)
         config_maps = Reflector(client, CONFIG_MAPS, namespace="kube-system")
         nodes = [node.netns for node in region.nodes]
-        proxy = ServiceProxy(services, slices, nodes, region.plan.pod_cidr, elsewhere)
+        proxy = ServiceProxy(services, slices, nodes, region.plan.pod_cidr, remote_endpoints)
         names = [node.name for node in region.nodes]
         dns = (
             CorefileDelivery(config_maps, names)
@@ -117,15 +116,15 @@ class Agents:
         self._fabric_ready.set()
 
 
-def _client(access: ClusterAccess, who: Identity) -> ApiClient:
-    return ApiClient(access.server, ca=access.ca, token=access.token(who), name=who.user.rsplit(":", 1)[-1])
+def _client(access: ClusterAccess, identity: Identity) -> ApiClient:
+    return ApiClient(access.server, ca=access.ca, token=access.token(identity), name=identity.user.rsplit(":", 1)[-1])
 
 
 async def _await_server(url: str) -> None:
-    """Return once somebody listens: at the start of a lab this is quicker than the clients' own patience."""
+    """Poll until the port accepts connections, which is faster than the API clients' backoff."""
     server = urlsplit(url)
 
-    async def listens() -> bool:
+    async def is_listening() -> bool:
         try:
             _, writer = await asyncio.open_connection(server.hostname, server.port)
         except OSError:
@@ -133,11 +132,11 @@ async def _await_server(url: str) -> None:
         writer.close()
         return True
 
-    await wait_until(listens, f"the API server at {url}")
+    await wait_until(is_listening, f"the API server at {url}")
 
 
 def main() -> None:
-    """Run the agents that the file named on the command line describes."""
+    """Run the agents configured in the file given as the first argument."""
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     config = AgentsConfig.from_json(json.loads(Path(sys.argv[1]).read_text()))
     asyncio.run(Agents(config).run())

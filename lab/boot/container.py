@@ -1,10 +1,9 @@
-"""Process 1 of a lab: private mounts, then the lab's parts, then watching over them.
+"""PID 1 of a lab: mount private file systems, then start and supervise the lab's processes.
 
     unshare -Urnmpf --kill-child --propagation private PYTHON -m lab.boot.container CONFIG
 
-Everything the lab starts is a descendant of this process in a PID namespace of its own, so the kernel kills all of it
-when this process ends. It ends when the lifeline does (the process that wanted the lab has gone), when it is told to,
-and when a part dies: half a lab would only give wrong verdicts.
+It exits when the launcher's pipe closes, on SIGTERM or SIGINT, or when a daemon dies, because a partial lab would
+produce wrong verdicts. The kernel then kills all other processes in the PID namespace.
 """
 
 from __future__ import annotations
@@ -32,25 +31,24 @@ from lab.runtime.stages import Milestone, Stage, record
 from lab.topology import topology_from_spec
 
 STAY = b"stay"
-"""Written to the lifeline by a launcher that leaves: the lab then outlives it."""
+"""Sent on the launcher's pipe to keep the lab running after the launcher exits."""
 
 _BACKGROUND = 19
 _LOG_TAIL = 20
 
 
 class StartError(Exception):
-    """A step of the start has failed; the text says all that there is to know."""
+    """A start-up step failed; reported without a traceback."""
 
 
 @dataclass(frozen=True)
 class ContainerConfig:
-    """What the launcher tells the container.
+    """Parameters that the launcher passes to PID 1.
 
     Attributes:
-        folder: the lab's folder.
-        requested: when the lab was asked for, on the monotonic clock.
-        lifeline: descriptor of a pipe whose end is the end of the lab.
-        listeners: descriptors that the API server process inherits: sockets that listen on the host's loopback.
+        requested: launch time on the monotonic clock, in seconds.
+        lifeline: read end of the launcher's pipe; EOF stops the lab.
+        listeners: descriptors of the API servers' listening sockets on the host's loopback.
     """
 
     folder: Path
@@ -59,7 +57,7 @@ class ContainerConfig:
     listeners: tuple[int, ...]
 
     def to_json(self) -> str:
-        """As the container's only argument."""
+        """Serialize as a command-line argument."""
         return json.dumps(
             {
                 "folder": str(self.folder),
@@ -71,18 +69,17 @@ class ContainerConfig:
 
     @classmethod
     def from_json(cls, text: str) -> ContainerConfig:
-        """Reads what `to_json` wrote."""
+        """Parse the output of `to_json`."""
         data = json.loads(text)
         return cls(Path(data["folder"]), data["requested"], data["lifeline"], tuple(data["listeners"]))
 
 
 @dataclass(frozen=True)
 class Part:
-    """A process that lives as long as the lab: `python -m MODULE ARGUMENTS`.
+    """A supervised process, run as `python -m MODULE ARGUMENTS`.
 
     Attributes:
-        listeners: whether it inherits the sockets on the host's loopback.
-        niceness: how far it stands back while the lab starts.
+        listeners: whether it inherits the API servers' listening sockets.
     """
 
     name: str
@@ -93,7 +90,7 @@ class Part:
 
 
 class Container:
-    """Process 1. `run` returns only when the lab is over."""
+    """The init process of a lab."""
 
     own_sysfs = True
 
@@ -106,7 +103,7 @@ class Container:
         self._after: dict[int, Callable[[], None]] = {}
 
     def run(self) -> None:
-        """Start everything and stay until the end of the lab."""
+        """Start the lab and block until it stops."""
         wakeup = _wake_on_signals()
         mount_private_trees(sysfs=self.own_sysfs)
         _raise_open_file_limit()
@@ -120,7 +117,6 @@ class Container:
         self._fork("readiness", self._await_readiness)
 
     def _api_server_module(self) -> str:
-        """The lab's own API server, or the one that starts Kubernetes' own where those programs are given."""
         real = "assets" in json.loads(self._folder.apiserver.read_text())
         return "lab.kube.real" if real else "lab.kube.apiserver"
 
@@ -138,7 +134,7 @@ class Container:
         self._start(Part("ssh", "lab.network.ssh", (str(self._folder.path),), niceness=_BACKGROUND))
 
     def _await_readiness(self) -> None:
-        # Imported here, in a process of its own: its HTTP client and its waits take longer than the fabric.
+        # Import in the forked child: these imports take longer than building the fabric.
         from lab.cluster import readiness
         from lab.kube.reader import UnreadableError
 
@@ -153,27 +149,27 @@ class Container:
     def _record(self, stage: Stage, error: str = "") -> None:
         record(self._folder.stages, Milestone(stage, round(time.monotonic() - self._config.requested, 3), error))
 
-    def _start(self, part: Part) -> None:
-        with self._log(part.name).open("ab") as log:
+    def _start(self, daemon: Part) -> None:
+        with self._log(daemon.name).open("ab") as log:
             process = subprocess.Popen(
-                [sys.executable, "-m", part.module, *part.arguments],
+                [sys.executable, "-m", daemon.module, *daemon.arguments],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=subprocess.STDOUT,
-                pass_fds=self._config.listeners if part.listeners else (),
+                pass_fds=self._config.listeners if daemon.listeners else (),
                 cwd="/",
                 start_new_session=True,
             )
-        if part.listeners:
+        if daemon.listeners:
             for descriptor in self._config.listeners:
                 os.close(descriptor)
-        if part.niceness:
-            os.setpriority(os.PRIO_PROCESS, process.pid, part.niceness)
-        self._parts.append(process)  # kept, so that only `_reap` ever waits for it
-        self._names[process.pid] = part.name
+        if daemon.niceness:
+            os.setpriority(os.PRIO_PROCESS, process.pid, daemon.niceness)
+        self._parts.append(process)  # keep a reference, or Popen's cleanup would race with `_reap`
+        self._names[process.pid] = daemon.name
 
-    def _fork(self, name: str, work: Callable[[], None], then: Callable[[], None] = lambda: None) -> None:
-        """Do work that ends in a process of its own, without the price of a new interpreter."""
+    def _fork(self, name: str, task: Callable[[], None], then: Callable[[], None] = lambda: None) -> None:
+        """Run a one-shot task in a forked child, which is cheaper than a new interpreter."""
         pid = os.fork()
         if pid:
             self._names[pid] = name
@@ -186,7 +182,7 @@ class Container:
             log = os.open(self._log(name), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
             os.dup2(log, 1)
             os.dup2(log, 2)
-            work()
+            task()
             status = 0
         except (kernel.KernelError, StartError) as error:
             print(error, file=sys.stderr)  # noqa: T201
@@ -214,7 +210,7 @@ class Container:
                 return
 
     def _reap(self) -> bool:
-        """Collect every process that has ended, orphans included; False when the lab cannot go on without one."""
+        """Reap all exited children. Return False if a daemon exited or a one-shot task failed."""
         while True:
             try:
                 pid, status = os.waitpid(-1, os.WNOHANG)
@@ -225,37 +221,36 @@ class Container:
             name = self._names.pop(pid, None)
             if name is None:
                 continue
-            then = self._after.pop(pid, None)
-            if then is None or status != 0:
+            on_success = self._after.pop(pid, None)
+            if on_success is None or status != 0:
                 self._record(Stage.FAILED, self._obituary(name, status))
                 return False
-            then()
+            on_success()
 
     def _obituary(self, name: str, status: int) -> str:
         code = os.waitstatus_to_exitcode(status)
-        how = f"exit code {code}" if code >= 0 else signal.Signals(-code).name
+        reason = f"exit code {code}" if code >= 0 else signal.Signals(-code).name
         tail = "\n".join(self._log(name).read_text(errors="replace").splitlines()[-_LOG_TAIL:])
-        return f"{name} ended with {how}:\n{tail}" if tail else f"{name} ended with {how} and said nothing"
+        return f"{name} exited with {reason}:\n{tail}" if tail else f"{name} exited with {reason} and no output"
 
     def _log(self, name: str) -> Path:
         return self._folder.logs / f"{name}.log"
 
 
 def mount_private_trees(*, sysfs: bool = True) -> None:
-    """Give the container a /run of its own, and /proc and /sys that show its own processes and devices.
+    """Mount a private /run, /proc and, optionally, /sys.
 
     Raises:
-        subprocess.CalledProcessError: not even a tmpfs can be mounted.
+        subprocess.CalledProcessError: /run or the loopback interface cannot be set up.
     """
     subprocess.run(["mount", "-t", "tmpfs", "-o", "mode=0755", "tmpfs", "/run"], check=True)
-    # Shared, so that a namespace made later shows up in the mount namespaces that were split off as slaves.
+    # Propagate network namespaces that are created later to slave mount namespaces.
     subprocess.run(["mount", "--make-shared", "/run"], check=True)
     NETNS_DIR.mkdir()
     INSIDE.mkdir(mode=0o755)
-    for kind, where in (("proc", "/proc"), *([("sysfs", "/sys")] if sysfs else [])):
-        # A host that hides parts of these (as Docker does) does not let a user namespace mount them afresh. The lab
-        # works with the host's, whose `ps` then shows less.
-        subprocess.run(["mount", "-t", kind, kind, where], stderr=subprocess.DEVNULL)
+    for kind, mount_point in (("proc", "/proc"), *([("sysfs", "/sys")] if sysfs else [])):
+        # This fails in a user namespace if the host masks paths in them, as Docker does. The host's mounts suffice.
+        subprocess.run(["mount", "-t", kind, kind, mount_point], stderr=subprocess.DEVNULL)
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
 
 
@@ -265,7 +260,7 @@ def _raise_open_file_limit() -> None:
 
 
 def _wake_on_signals() -> int:
-    """A descriptor that becomes readable with the numbers of the signals that have come."""
+    """Return a descriptor from which the numbers of received signals can be read."""
     reader, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
     signal.set_wakeup_fd(writer)
     for number in (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT):
@@ -274,7 +269,7 @@ def _wake_on_signals() -> int:
 
 
 def _note(_number: int, _frame: FrameType | None) -> None:
-    """The wake-up descriptor says it all; the handler must exist for process 1 to get the signal."""
+    """Do nothing: PID 1 receives only the signals that it has a handler for."""
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""What an image runs in the lab: none is ever pulled, a container is a program of the host in its pod's namespaces."""
+"""Map container images to host programs; the simulated kubelet never pulls an image."""
 
 from __future__ import annotations
 
@@ -18,9 +18,8 @@ BIRD_SOCKET = "/var/run/calico/bird.ctl"
 BIRD_CONFIG = "/var/run/calico/bird.cfg"
 
 _ENTRYPOINTS: tuple[tuple[str, tuple[str, ...]], ...] = (
-    # calico-node's own entry point waits for confd in the same way. Its BIRD never says goodbye, for it is killed when
-    # the container's first process ends: peers then keep its routes, where graceful restart is on. The configuration
-    # lies beside the socket because the lab's pods see the host's file system, where /etc/calico is not theirs to make.
+    # Like calico-node, wait for confd's output and stop BIRD with SIGKILL: without a NOTIFICATION, peers retain its
+    # routes under graceful restart. The configuration is next to the socket because pods share the host's /etc.
     (
         r"calico/node",
         (
@@ -31,7 +30,7 @@ _ENTRYPOINTS: tuple[tuple[str, tuple[str, ...]], ...] = (
         ),
     ),
     (r"coredns", ("sh", "-c", server.CONTAINER_SCRIPT)),
-    # What Typha does is done by the lab's agents, while the container runs; it shows the log.
+    # The agents process implements Typha; the container only streams its log.
     (
         r"calico/typha",
         (
@@ -40,7 +39,7 @@ _ENTRYPOINTS: tuple[tuple[str, tuple[str, ...]], ...] = (
             f"log=/var/log/calico/typha/$POD_NAME.log; {until_in_shell('test -e $log')}; exec tail -n +1 -F $log",
         ),
     ),
-    # What these do is done by the lab's agents, while the containers run.
+    # The agents process implements these for as long as their containers run.
     (
         r"calico/kube-controllers|cilium/(cilium|operator-generic|clustermesh-apiserver)|pause",
         ("sleep", "infinity"),
@@ -52,28 +51,23 @@ _COMMANDS: tuple[tuple[str, tuple[str, ...]], ...] = (
     (r"busybox|alpine|debian|ubuntu", ("sh",)),
     (r"python", ("python3",)),
 )
-"""Images with a command but no entry point: a container's `args` take its place."""
+"""Images with a CMD but no ENTRYPOINT."""
 
 _CILIUM_TOOL = Path(__file__).parents[1] / "cilium" / "dbg" / "program.py"
 _CILIUM_TOOLS = ("cilium", "cilium-health")
 _WITHOUT_CILIUM_DBG = re.compile(r"v?1\.(\d|1[0-4])\.")
-"""Tags of images in which the agent's tool has only its old name."""
+"""Tags before Cilium 1.15, which renamed the agent's CLI to `cilium-dbg`."""
 
 
 class UnknownImageError(Exception):
-    """The lab has no stand-in for an image whose container names no command."""
+    """A container has no `command`, and no host program is mapped to its image."""
 
 
 def container_argv(container: Mapping[str, Any]) -> list[str]:
-    """The program that a container of a pod runs: its own command, else what its image stands for.
-
-    As in Kubernetes, `command` replaces the image's entry point, and `args` its command.
-
-    Args:
-        container: the container as the pod's spec has it.
+    """Return the argv for a container spec: `command` overrides the image's ENTRYPOINT, and `args` its CMD.
 
     Raises:
-        UnknownImageError: there is no command, and nothing is known of the image.
+        UnknownImageError: the image is unknown and the spec has neither field.
     """
     args = list(container.get("args") or ())
     if command := container.get("command"):
@@ -87,15 +81,11 @@ def container_argv(container: Mapping[str, Any]) -> list[str]:
         return resolve([*entry_point, *args])
     if argv := args or _stand_in(image, _COMMANDS):
         return resolve(argv)
-    raise UnknownImageError(f"image {image}: the lab knows no program for it; name one in the container's `command`")
+    raise UnknownImageError(f"image {image}: not available in the lab; set the container's `command`")
 
 
 def container_programs(container: Mapping[str, Any]) -> dict[str, Path]:
-    """What a container's image brings, which is elsewhere on the host.
-
-    Returns:
-        programs by their names in $PATH; other files, and folders, by their full paths in the container.
-    """
+    """Return the host files that make up a container's image, keyed by name in $PATH or by absolute path."""
     name = _name(container["image"])
     if name == standin.MEMBER_IMAGE_NAME:
         return standin.files()
@@ -110,23 +100,22 @@ def container_programs(container: Mapping[str, Any]) -> dict[str, Path]:
 
 
 def resolve(argv: Sequence[str]) -> list[str]:
-    """The command line with `python` and `python3` replaced by an interpreter that every user can read."""
+    """Replace `python` or `python3` in argv[0] with an interpreter that any user can run."""
     program, *rest = argv
     return [python_interpreter() if program in ("python", "python3") else program, *rest]
 
 
 def python_interpreter() -> str:
-    """The interpreter that plays `python3` in pods: the system's, else the one that this virtual environment is of."""
+    """Return the path of the pods' `python3`: the system's, else the base of this virtual environment."""
     system = Path("/usr/bin/python3")
     return str(system) if system.exists() else str(Path(sys._base_executable).resolve())  # type: ignore[attr-defined]
 
 
 def _stand_in(image: str, table: Sequence[tuple[str, tuple[str, ...]]]) -> tuple[str, ...]:
-    """What the image runs by that table, or nothing."""
     name = _name(image)
     return next((argv for pattern, argv in table if re.search(rf"(^|/)({pattern})$", name)), ())
 
 
 def _name(image: str) -> str:
-    """The image without tag and digest."""
+    """Strip the tag and digest."""
     return re.sub(r":[^/:]+$", "", image.split("@")[0])

@@ -1,8 +1,7 @@
-"""What a cluster of the lab holds from the start, as a list of objects in an order in which they can be created.
+"""Generate the initial Kubernetes objects of a lab cluster.
 
-What clusters of every profile hold is here; what comes with the CNI is in the module `seed` of the profile's package.
-The lab's API server loads the list before it serves. A real API server is given the same list by POST, without the
-objects that have an owner: their owners' controllers make those.
+CNI-specific objects come from the profile's `seed` module. The simulated API server loads the list at start-up. A real
+API server receives it by POST, without the objects that have an owner, which controllers create.
 """
 
 from __future__ import annotations
@@ -36,20 +35,14 @@ PAUSE_IMAGE = "registry.k8s.io/pause:3.8"
 _DNS_REPLICAS = 2
 _DNS_LABELS = {"k8s-app": "kube-dns"}
 _CACHE_S = 2
-"""For how long answers are kept. The guides say 10 s, and kubeadm gives records 30 s; nobody should wait for a lab."""
+"""DNS TTL. Shorter than in the published guides (10 s) and kubeadm (30 s), so that changes propagate quickly."""
 
 _MOST_UPSTREAMS = 15
-"""More than these `forward` does not take."""
+"""The limit of CoreDNS's `forward` plugin."""
 
 
 def objects(topology: LabTopology, region: LabRegion, credentials: Iterable[KubeObject] = ()) -> list[KubeObject]:
-    """Everything that the region's cluster holds when the lab starts.
-
-    Args:
-        topology: the lab.
-        region: whose cluster.
-        credentials: what the mesh's credentials come to in that cluster.
-    """
+    """Return the region's initial objects in creation order, followed by `credentials`."""
     mesh = profile_of(topology).seed
     namespaces = ("default", "kube-system", *mesh.namespaces(), region.name)
     return [
@@ -85,7 +78,7 @@ def _node(topology: LabTopology, region: LabRegion, node: LabNode, mesh: MeshSee
         "metadata": {"name": node.name, "labels": labels, "annotations": mesh.node_annotations(region, node)},
         "spec": {"podCIDR": str(node.block), "podCIDRs": [str(node.block)]},
         "status": {
-            # Kubelets listen on the loopback of the lab's management network, told apart by their ports.
+            # All kubelets listen on the management namespace's loopback, each on its own port.
             "addresses": [
                 {"type": "InternalIP", "address": str(node.address)},
                 {"type": "Hostname", "address": "127.0.0.1"},
@@ -97,7 +90,6 @@ def _node(topology: LabTopology, region: LabRegion, node: LabNode, mesh: MeshSee
 
 
 def _api_service(region: LabRegion) -> list[KubeObject]:
-    """The Service `kubernetes` and its one endpoint, the control plane."""
     return [
         {
             "apiVersion": "v1",
@@ -130,20 +122,17 @@ def _api_service(region: LabRegion) -> list[KubeObject]:
 
 
 def _dns(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
-    """CoreDNS as kubeadm and k3s leave it, with a server block for each other region's zone.
-
-    Where ClusterIPs mean something in their own cluster only, the other clusters come in by a port of every node.
-    """
+    """Return CoreDNS as kubeadm and k3s deploy it, with a NodePort Service if ClusterIPs are not routed."""
     service = _dns_service("kube-dns")
     service["metadata"]["labels"] |= {"kubernetes.io/cluster-service": "true", "kubernetes.io/name": "CoreDNS"}
     service["spec"] |= {"clusterIP": str(region.plan.dns_address), "clusterIPs": [str(region.plan.dns_address)]}
     services = [service]
     if not topology.plan.services_routed:
-        entrance, address = _dns_service("kube-dns-lb"), str(region.plan.service_cidr[53])
-        entrance["spec"] |= {"clusterIP": address, "clusterIPs": [address], "type": "NodePort"}
-        for port in entrance["spec"]["ports"]:
+        external, address = _dns_service("kube-dns-lb"), str(region.plan.service_cidr[53])
+        external["spec"] |= {"clusterIP": address, "clusterIPs": [address], "type": "NodePort"}
+        for port in external["spec"]["ports"]:
             port["nodePort"] = region.dns_port
-        services.append(entrance)
+        services.append(external)
     spec = {
         "containers": [_coredns_container(region)],
         "dnsPolicy": "Default",
@@ -176,13 +165,13 @@ def _dns_service(name: str) -> KubeObject:
 
 
 def _coredns_container(region: LabRegion) -> dict[str, Any]:
-    # What plays CoreDNS has no health endpoint, and knows its zones when it begins to answer.
+    # PowerDNS Recursor has no health endpoint, and loads its zones before it listens.
     readiness = {"readinessProbe": {"httpGet": {"path": "/ready", "port": 8181}}} if coredns_program() else {}
     return {
         **readiness,
         "name": "coredns",
         "image": COREDNS_IMAGE,
-        # What CoreDNS finds the API server by. Kubelets tell all containers; the lab's tell the one that asks.
+        # The simulated kubelet does not inject these variables.
         "env": [
             {"name": "KUBERNETES_SERVICE_HOST", "value": str(region.plan.service_cidr[1])},
             {"name": "KUBERNETES_SERVICE_PORT", "value": "443"},
@@ -196,7 +185,7 @@ def _coredns_container(region: LabRegion) -> dict[str, Any]:
 
 
 def corefile(topology: LabTopology, region: LabRegion) -> str:
-    """The region's Corefile, with a stub zone for each other region."""
+    """Return the region's Corefile, with a stub zone for each other region."""
     forwards = "".join(
         f"""\
 {other.name}.svc.cluster.local:53 {{
@@ -243,7 +232,7 @@ def _upstreams(topology: LabTopology, other: LabRegion) -> list[str]:
 
 
 def demo_pod(node: LabNode, number: int, image: str = PAUSE_IMAGE) -> KubeObject:
-    """A workload that does nothing but have an address."""
+    """Return an idle sample pod for the node."""
     spec = {
         "automountServiceAccountToken": False,
         "containers": [{"name": "pause", "image": image}],

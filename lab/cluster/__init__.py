@@ -1,1 +1,1 @@
-"""What the clusters of all profiles share: manifests, RBAC, kube-proxy, readiness and the interface to a CNI."""
+"""CNI-independent parts of a lab cluster: manifests, RBAC, kube-proxy, readiness and the CNI interface."""

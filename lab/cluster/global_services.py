@@ -1,6 +1,6 @@
-"""Services that span clusters: their endpoints in other clusters, as each node was last told of them.
+"""Track the remote endpoints of Cilium global services for each lab node.
 
-Who tells is Cilium's agent. It may restart or go away: the node goes on with what it was told, as a kernel does.
+Like a BPF map, a node's entries persist while its Cilium agent is down.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from lab.kube.client import KubeObject
 
 @dataclass(frozen=True, order=True)
 class FarEndpoint:
-    """An endpoint in another cluster, behind one port of the service that has that name in all of them.
+    """A backend of a global service in another cluster.
 
     Attributes:
-        port_name: "" where the port has none.
+        port_name: "" for an unnamed port.
         protocol: "TCP" or "UDP".
     """
 
@@ -30,28 +30,28 @@ class FarEndpoint:
 
 
 class FarEndpoints:
-    """What the nodes of a lab know.
+    """Remote endpoints, keyed by the node's network namespace.
 
     Args:
-        spans: whether a Service object is one that other clusters answer for, too.
+        is_global: returns whether a Service is global.
     """
 
-    def __init__(self, spans: Callable[[KubeObject], bool] = lambda _service: False) -> None:
-        self.spans = spans
+    def __init__(self, is_global: Callable[[KubeObject], bool] = lambda _service: False) -> None:
+        self.spans = is_global
         self._known: dict[str, frozenset[FarEndpoint]] = {}
         self._listeners: list[Callable[[], None]] = []
 
     def of(self, node: str) -> frozenset[FarEndpoint]:
-        """What a node knows, by its network namespace."""
+        """Return the node's remote endpoints."""
         return self._known.get(node, frozenset())
 
     def tell(self, node: str, endpoints: frozenset[FarEndpoint]) -> None:
-        """Have a node forget what it knew, and know these."""
+        """Replace the node's remote endpoints, and notify the listeners if they changed."""
         if endpoints != self.of(node):
             self._known[node] = endpoints
             for listener in self._listeners:
                 listener()
 
     def add_listener(self, listener: Callable[[], None]) -> None:
-        """Have it called whenever a node has learnt something else."""
+        """Register a callback for changes on any node."""
         self._listeners.append(listener)

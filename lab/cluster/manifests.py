@@ -1,4 +1,4 @@
-"""Shapes of Kubernetes objects that clusters of every profile start with."""
+"""Builders for the Kubernetes objects that lab clusters start with."""
 
 from __future__ import annotations
 
@@ -13,17 +13,16 @@ from lab.topology import LabNode, LabRegion
 
 TOLERATE_ALL = [{"operator": "Exists"}]
 STORAGE_CLASS = "local-path"
-"""The lab's only one, and so the default."""
 
 
 @dataclass(frozen=True)
 class Workload:
-    """A Deployment or DaemonSet.
+    """The parameters of a Deployment, DaemonSet or StatefulSet.
 
     Attributes:
-        spec: of its pods.
-        match: labels that its pods are selected by.
-        labels: further labels of its pods and of itself.
+        spec: the pod spec.
+        match: the selector's `matchLabels`.
+        labels: additional labels for the workload and its pods.
     """
 
     namespace: str
@@ -34,12 +33,12 @@ class Workload:
 
     @property
     def all_labels(self) -> dict[str, str]:
-        """What its pods are labelled with."""
+        """The selector labels and the additional labels."""
         return {**self.match, **self.labels}
 
 
 def namespace(name: str) -> KubeObject:
-    """A Namespace."""
+    """Return a Namespace."""
     return {
         "apiVersion": "v1",
         "kind": "Namespace",
@@ -48,12 +47,12 @@ def namespace(name: str) -> KubeObject:
 
 
 def service_account(namespace: str, name: str) -> KubeObject:
-    """A ServiceAccount."""
+    """Return a ServiceAccount."""
     return {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name, "namespace": namespace}}
 
 
 def config_map(namespace: str, name: str, data: Mapping[str, str]) -> KubeObject:
-    """A ConfigMap."""
+    """Return a ConfigMap."""
     return {
         "apiVersion": "v1",
         "kind": "ConfigMap",
@@ -63,7 +62,7 @@ def config_map(namespace: str, name: str, data: Mapping[str, str]) -> KubeObject
 
 
 def storage_class() -> KubeObject:
-    """The default StorageClass: volumes on the disk of the node that the first pod with the claim gets."""
+    """Return the default StorageClass, which provisions node-local volumes."""
     return {
         "apiVersion": "storage.k8s.io/v1",
         "kind": "StorageClass",
@@ -85,9 +84,9 @@ def custom_kind(
     schema: Mapping[str, Any] | None = None,
     short_names: Sequence[str] = (),
 ) -> KubeObject:
-    """A CustomResourceDefinition, of any fields unless there is a schema; with `status` it is written apart."""
-    known = schema or {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
-    served: dict[str, Any] = {"name": version, "schema": {"openAPIV3Schema": known}, "served": True, "storage": True}
+    """Return a CRD. Without `schema` it accepts any field; `status` enables the status subresource."""
+    openapi = schema or {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
+    served: dict[str, Any] = {"name": version, "schema": {"openAPIV3Schema": openapi}, "served": True, "storage": True}
     if status:
         served["subresources"] = {"status": {}}
     return {
@@ -116,7 +115,7 @@ def pod(
     spec: Mapping[str, Any],
     owner: Mapping[str, Any] | None = None,
 ) -> KubeObject:
-    """A Pod that is yet to be started."""
+    """Return a Pending Pod."""
     metadata: dict[str, Any] = {"name": name, "namespace": namespace, "labels": dict(labels)}
     if owner is not None:
         metadata["ownerReferences"] = [owner]
@@ -124,7 +123,7 @@ def pod(
 
 
 def daemon_set(region: LabRegion, workload: Workload) -> list[KubeObject]:
-    """A DaemonSet, and a pod on every node, so that nothing has to be waited for."""
+    """Return a DaemonSet and its pods, so that start-up does not wait for the controller."""
     owner = _owner("DaemonSet", workload.name, _uid(region, workload.name))
     return [
         {
@@ -150,8 +149,8 @@ def daemon_set(region: LabRegion, workload: Workload) -> list[KubeObject]:
     ]
 
 
-def deployment(region: LabRegion, workload: Workload, places: Sequence[LabNode]) -> list[KubeObject]:
-    """A Deployment with what it comes to, a ReplicaSet and its pods, one at each of the places."""
+def deployment(region: LabRegion, workload: Workload, nodes: Sequence[LabNode]) -> list[KubeObject]:
+    """Return a Deployment, its ReplicaSet and one pod for each entry of `nodes`."""
     pod_hash = sha256(workload.name.encode()).hexdigest()[:10]
     set_name = f"{workload.name}-{pod_hash}"
     hashed = {**workload.all_labels, "pod-template-hash": pod_hash}
@@ -163,7 +162,7 @@ def deployment(region: LabRegion, workload: Workload, places: Sequence[LabNode])
             "kind": "Deployment",
             "metadata": _metadata(region, workload) | {"annotations": revision},
             "spec": {
-                "replicas": len(places),
+                "replicas": len(nodes),
                 "selector": {"matchLabels": dict(workload.match)},
                 "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "25%", "maxUnavailable": 1}},
                 "template": {"metadata": {"labels": workload.all_labels}, "spec": workload.spec},
@@ -181,7 +180,7 @@ def deployment(region: LabRegion, workload: Workload, places: Sequence[LabNode])
                 "uid": _uid(region, set_name),
             },
             "spec": {
-                "replicas": len(places),
+                "replicas": len(nodes),
                 "selector": {"matchLabels": {**workload.match, "pod-template-hash": pod_hash}},
                 "template": {"metadata": {"labels": hashed}, "spec": workload.spec},
             },
@@ -194,28 +193,21 @@ def deployment(region: LabRegion, workload: Workload, places: Sequence[LabNode])
                 _placed(workload, node),
                 owner,
             )
-            for number, node in enumerate(places)
+            for number, node in enumerate(nodes)
         ),
     ]
 
 
 def stateful_set(
-    region: LabRegion, workload: Workload, service: str, places: Sequence[LabNode], claims: Sequence[KubeObject] = ()
+    region: LabRegion, workload: Workload, service: str, nodes: Sequence[LabNode], claims: Sequence[KubeObject] = ()
 ) -> list[KubeObject]:
-    """A StatefulSet, all of whose pods may start at once, and its pods, one at each of the places.
+    """Return a StatefulSet and its pods or, if it has claim templates, its PVCs.
 
-    Where pods have volumes, there are their claims in place of the pods: who has to wait for a volume cannot be there
-    from the start.
-
-    Args:
-        region: whose cluster.
-        workload: what runs.
-        service: name of the headless Service that gives the pods their names.
-        places: the nodes of the pods 0, 1, 2 ...
-        claims: templates of the pods' claims, as from `volume_claim`.
+    Pod N runs on `nodes[N]`, and `service` names the headless Service. Pods with claims have to wait for their volumes,
+    so they are left to the controller.
     """
     owner = _owner("StatefulSet", workload.name, _uid(region, workload.name))
-    names = [f"{workload.name}-{number}" for number in range(len(places))]
+    names = [f"{workload.name}-{number}" for number in range(len(nodes))]
     return [
         {
             "apiVersion": "apps/v1",
@@ -223,7 +215,7 @@ def stateful_set(
             "metadata": _metadata(region, workload),
             "spec": {
                 "podManagementPolicy": "Parallel",
-                "replicas": len(places),
+                "replicas": len(nodes),
                 "selector": {"matchLabels": dict(workload.match)},
                 "serviceName": service,
                 "template": {"metadata": {"labels": workload.all_labels}, "spec": workload.spec},
@@ -234,7 +226,7 @@ def stateful_set(
         *(
             _claim(workload, f"{template['metadata']['name']}-{name}", template, node)
             for template in claims
-            for name, node in zip(names, places, strict=True)
+            for name, node in zip(names, nodes, strict=True)
         ),
         *(
             pod(
@@ -244,19 +236,14 @@ def stateful_set(
                 {**_placed(workload, node), "hostname": name, "subdomain": service},
                 owner,
             )
-            for number, (name, node) in enumerate(zip(names, places, strict=True))
+            for number, (name, node) in enumerate(zip(names, nodes, strict=True))
             if not claims
         ),
     ]
 
 
 def volume_claim(name: str, size: int) -> KubeObject:
-    """A template for the claims of a StatefulSet's pods: of the default class, for one node at a time.
-
-    Args:
-        name: of the volume in the pods.
-        size: in bytes, whole mebibytes of which count.
-    """
+    """Return a ReadWriteOnce claim template; `size` is in bytes, rounded down to MiB."""
     return {
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",
@@ -266,12 +253,12 @@ def volume_claim(name: str, size: int) -> KubeObject:
 
 
 def suffix(text: str) -> str:
-    """Five characters that tell pods of one owner apart, the same at every start."""
+    """Return a deterministic five-character suffix for a pod name."""
     return sha256(text.encode()).hexdigest()[:5]
 
 
 def host_path(name: str, path: str) -> dict[str, Any]:
-    """A volume: a folder of the node."""
+    """Return a hostPath volume."""
     return {"name": name, "hostPath": {"path": path, "type": "DirectoryOrCreate"}}
 
 
@@ -285,10 +272,7 @@ def _metadata(region: LabRegion, workload: Workload) -> dict[str, Any]:
 
 
 def _claim(workload: Workload, name: str, template: KubeObject, node: LabNode) -> KubeObject:
-    """A pod's claim as the StatefulSet's controller would make it, for a volume on that node.
-
-    It names its class: a new API server may not know yet which one is the default.
-    """
+    """Return a PVC pinned to the node. The class is explicit: a new API server may not know the default yet."""
     return {
         **template,
         "metadata": {

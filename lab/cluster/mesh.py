@@ -1,4 +1,4 @@
-"""What the agents process asks of a profile's CNI: who it is, how it connects pods, and that it runs."""
+"""The interface that a simulated CNI implements for the agents process."""
 
 from __future__ import annotations
 
@@ -17,35 +17,31 @@ Clients = Mapping[tuple[str, Identity], ApiClient]
 
 
 class Mesh(Protocol):
-    """The CNI of all clusters of a lab.
-
-    Attributes:
-        elsewhere: what it tells the nodes of endpoints in other clusters.
-    """
+    """The simulated CNI of all clusters in a lab."""
 
     elsewhere: FarEndpoints
 
     def network(self, region: str) -> PodNetwork:
-        """What connects the pods of that region's cluster."""
+        """Return the region's pod network plugin."""
         ...
 
     async def run(self) -> None:
-        """Run until cancelled. No kernel is touched before the fabric is ready."""
+        """Run until cancelled. Must not program the kernel before the fabric is ready."""
         ...
 
     async def synced(self) -> None:
-        """Wait until everything that the CNI looks at has been read once."""
+        """Wait for the initial sync of all watches."""
         ...
 
 
 class MeshModule(Protocol):
-    """The module `mesh` of a profile's package."""
+    """The `mesh` module of a profile's package."""
 
     @property
     def IDENTITIES(self) -> tuple[Identity, ...]:  # noqa: N802 - a module's constant
-        """Whom a mesh talks to every cluster's API as."""
+        """The identities for which the CNI needs an API client in every cluster."""
         ...
 
     def create(self, topology: LabTopology, clients: Clients, fabric_ready: asyncio.Event) -> Mesh:
-        """A mesh with a client for each identity in each region; `fabric_ready` is set once namespaces are there."""
+        """Create the CNI. `fabric_ready` is set once the nodes' network namespaces exist."""
         ...

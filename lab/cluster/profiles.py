@@ -1,8 +1,7 @@
-"""The profiles that a lab can have: which clouds, which CNI, which figures.
+"""The lab profiles (aws-calico, azure-cilium, kubeadm) and the interfaces that their packages implement.
 
-A profile is its topology and a package. The package's modules are imported by the process that needs them: `seed` and
-`credentials` by the launcher, `mesh` by the agents, `readiness` by the container. What is the same in all profiles asks
-the topology.
+Each process imports only the modules it needs: the launcher `seed` and `credentials`, the agents process `mesh`, and
+PID 1 `readiness`.
 """
 
 from __future__ import annotations
@@ -38,68 +37,68 @@ _COMMON = frozenset(
 
 
 class MeshSeed(Protocol):
-    """The module `seed` of a profile's package: what comes with the CNI in a new cluster."""
+    """A profile's `seed` module: the CNI's initial Kubernetes objects."""
 
     def namespaces(self) -> tuple[str, ...]:
-        """The namespaces that it lives in, besides those that every cluster has."""
+        """Return the additional namespaces that the CNI needs."""
         ...
 
     def kinds(self) -> list[KubeObject]:
-        """The CustomResourceDefinitions that it registers."""
+        """Return the CNI's CustomResourceDefinitions."""
         ...
 
     def service_accounts(self) -> tuple[tuple[str, str], ...]:
-        """Namespace and name of the accounts that its pods use."""
+        """Return (namespace, name) of the CNI's ServiceAccounts."""
         ...
 
     def node_labels(self, node: LabNode, /) -> dict[str, str]:
-        """Labels of a Node object, besides those that every node has."""
+        """Return additional Node labels."""
         ...
 
     def node_annotations(self, region: LabRegion, node: LabNode, /) -> dict[str, str]:
-        """Annotations of a Node object."""
+        """Return the Node annotations."""
         ...
 
     def node_conditions(self, node: LabNode, /) -> list[KubeObject]:
-        """Conditions of a Node object, besides the kubelet's."""
+        """Return the Node conditions that the CNI sets."""
         ...
 
     def objects(self, topology: LabTopology, region: LabRegion, /) -> list[KubeObject]:
-        """Its configuration."""
+        """Return the CNI's configuration objects."""
         ...
 
     def workloads(self, topology: LabTopology, region: LabRegion, /) -> list[KubeObject]:
-        """What runs of it."""
+        """Return the CNI's workloads."""
         ...
 
 
 class MeshCredentials(Protocol):
-    """The module `credentials` of a profile's package: what the clusters of a mesh are given to trust each other by."""
+    """A profile's `credentials` module: the credentials with which clusters authenticate each other."""
 
     def create(
         self, folder: Path, topology: LabTopology, pki: Mapping[str, ClusterPki], /
     ) -> Mapping[str, list[KubeObject]]:
-        """Draw them anew, files below that folder with mode 0600; the objects that they come to, by region."""
+        """Generate credentials in `folder` (mode 0600) and return their Kubernetes objects by region."""
         ...
 
 
 class MeshReadiness(Protocol):
-    """The module `readiness` of a profile's package: when its part of a lab is as planned."""
+    """A profile's `readiness` module."""
 
     def check_node(self, topology: LabTopology, node: LabNode) -> None:
-        """The node's kernel and the CNI's daemon on it are as planned."""
+        """Raise NotReadyError unless the node's dataplane and CNI agent match the plan."""
         ...
 
 
 @dataclass(frozen=True)
 class Profile:
-    """A kind of lab.
+    """A lab variant: a cloud and a CNI.
 
     Attributes:
-        name: as in `lab:NAME`; its topology is `topology.TOPOLOGIES[name]`.
-        package: of its modules `seed`, `credentials`, `mesh` and `readiness`; with real nodes only the last.
-        mesh_capabilities: what the mesh lets checks do.
-        stand_ins: parts of the mesh that play real ones: what, by whom; `{bird}` is the version of the tool bird.
+        name: as in `lab:NAME`, and the key in `topology.TOPOLOGIES`.
+        package: contains `readiness` and, unless nodes are real, `seed`, `credentials` and `mesh`.
+        mesh_capabilities: the CNI-specific capabilities.
+        stand_ins: (component, substitute) pairs; `{bird}` expands to that program's name and version.
     """
 
     name: str
@@ -109,27 +108,27 @@ class Profile:
 
     @property
     def capabilities(self) -> frozenset[Capability]:
-        """What a lab of this profile lets checks do."""
+        """The common and the CNI-specific capabilities."""
         return _COMMON | self.mesh_capabilities
 
     @property
     def seed(self) -> MeshSeed:
-        """What comes with the CNI in a new cluster."""
+        """The profile's `seed` module."""
         return cast(MeshSeed, import_module(f"{self.package}.seed"))
 
     @property
     def mesh(self) -> MeshModule:
-        """The CNI as the agents process runs it."""
+        """The profile's `mesh` module."""
         return cast("MeshModule", import_module(f"{self.package}.mesh"))
 
     @property
     def readiness(self) -> MeshReadiness:
-        """When the CNI's part of a lab is as planned."""
+        """The profile's `readiness` module."""
         return cast(MeshReadiness, import_module(f"{self.package}.readiness"))
 
     @property
     def credentials(self) -> MeshCredentials:
-        """What its clusters are given to trust each other by."""
+        """The profile's `credentials` module."""
         return cast(MeshCredentials, import_module(f"{self.package}.credentials"))
 
 
@@ -163,5 +162,5 @@ PROFILES: Mapping[str, Profile] = {
 
 
 def profile_of(topology: LabTopology) -> Profile:
-    """The profile that a lab has."""
+    """Return the topology's profile."""
     return PROFILES[topology.profile]

@@ -1,10 +1,7 @@
-"""kube-proxy: Services and EndpointSlices become nftables rules on every node of a cluster.
+"""Simulate kube-proxy: translate Services and EndpointSlices into nftables rules on every node.
 
-They are the same on all nodes, but for services that span clusters: each node has the endpoints elsewhere that it was
-told of.
-
-A packet to a ClusterIP is sent on to one endpoint. When it does not come from a pod of the own cluster (a node, or
-another cluster whose routes lead here) its source becomes this node's, so that the answer finds its way back.
+Traffic to a ClusterIP is DNATed to a random endpoint. Traffic from outside the pod CIDR is also SNATed, so that replies
+return through the same node. Nodes differ only in the remote endpoints of global services.
 """
 
 from __future__ import annotations
@@ -31,12 +28,7 @@ _PROTOCOLS = ("TCP", "UDP")
 
 @dataclass(frozen=True, order=True)
 class ServicePort:
-    """One port of a Service and the endpoints behind it.
-
-    Attributes:
-        protocol: "tcp" or "udp".
-        node_port: the port on every node, or None.
-    """
+    """A Service port and its (address, port) endpoints; `protocol` is "tcp" or "udp"."""
 
     name: str
     address: IPv4Address
@@ -47,25 +39,19 @@ class ServicePort:
 
 
 def service_ports(
-    services: Iterable[KubeObject], slices: Iterable[KubeObject], elsewhere: Iterable[FarEndpoint] = ()
+    services: Iterable[KubeObject], slices: Iterable[KubeObject], remote_endpoints: Iterable[FarEndpoint] = ()
 ) -> tuple[ServicePort, ...]:
-    """The ports of all Services that have a ClusterIP, with their ready endpoints.
-
-    Args:
-        services: of the cluster.
-        slices: their EndpointSlices.
-        elsewhere: endpoints in other clusters, of services that span them.
-    """
+    """Return the TCP and UDP ports of all Services with a ClusterIP, with their ready local and remote endpoints."""
     by_service: dict[tuple[str, str], list[KubeObject]] = {}
     for endpoint_slice in slices:
         meta = endpoint_slice["metadata"]
         service = (meta.get("labels") or {}).get("kubernetes.io/service-name", "")
         by_service.setdefault((meta["namespace"], service), []).append(endpoint_slice)
-    far: dict[tuple[str, ...], list[tuple[IPv4Address, int]]] = {}
-    for each in elsewhere:
-        port_key = each.namespace, each.service, each.port_name, each.protocol
-        far.setdefault(port_key, []).append((each.address, each.port))
-    found = []
+    remote_by_port: dict[tuple[str, ...], list[tuple[IPv4Address, int]]] = {}
+    for entry in remote_endpoints:
+        port_key = entry.namespace, entry.service, entry.port_name, entry.protocol
+        remote_by_port.setdefault(port_key, []).append((entry.address, entry.port))
+    ports = []
     for service in services:
         meta, spec = service["metadata"], service["spec"]
         if spec.get("clusterIP") in (None, "", "None"):
@@ -73,19 +59,19 @@ def service_ports(
         for port in spec.get("ports") or ():
             protocol = port.get("protocol", "TCP")
             if protocol in _PROTOCOLS:
-                behind = _endpoints(by_service.get((meta["namespace"], meta["name"]), ()), port.get("name"), protocol)
-                beyond = far.get((meta["namespace"], meta["name"], port.get("name") or "", protocol), ())
-                found.append(
+                local = _endpoints(by_service.get((meta["namespace"], meta["name"]), ()), port.get("name"), protocol)
+                remote = remote_by_port.get((meta["namespace"], meta["name"], port.get("name") or "", protocol), ())
+                ports.append(
                     ServicePort(
                         name=f"{meta['namespace']}/{meta['name']}",
                         address=IPv4Address(spec["clusterIP"]),
                         protocol=protocol.lower(),
                         port=int(port["port"]),
                         node_port=port.get("nodePort"),
-                        endpoints=tuple(sorted({*behind, *beyond})),
+                        endpoints=tuple(sorted({*local, *remote})),
                     )
                 )
-    return tuple(sorted(found, key=lambda each: (each.name, each.protocol, each.port)))
+    return tuple(sorted(ports, key=lambda entry: (entry.name, entry.protocol, entry.port)))
 
 
 def _endpoints(slices: Iterable[KubeObject], port_name: str | None, protocol: str) -> Iterator[tuple[IPv4Address, int]]:
@@ -100,40 +86,35 @@ def _endpoints(slices: Iterable[KubeObject], port_name: str | None, protocol: st
 
 
 def proxy_table(ports: Iterable[ServicePort], pod_cidr: IPv4Network) -> str:
-    """The nftables table of every node of a cluster.
-
-    Args:
-        ports: what to forward.
-        pod_cidr: the cluster's pods, whose packets keep their source.
-    """
-    served, unserved, on_nodes, chains = [], [], [], []
+    """Render the nftables table. Traffic from `pod_cidr` to a ClusterIP keeps its source address."""
+    cluster_ips, no_endpoints, node_ports, chains = [], [], [], []
     for port in ports:
         key = f"{port.address} . {port.protocol} . {port.port}"
         if not port.endpoints:
-            unserved.append(key)
+            no_endpoints.append(key)
             continue
         chain = f"service-{port.address}-{port.protocol}-{port.port}"
-        served.append(f"{key} : goto {chain}")
+        cluster_ips.append(f"{key} : goto {chain}")
         if port.node_port is not None:
-            on_nodes.append(f"{port.protocol} . {port.node_port} : goto nodeport-{port.protocol}-{port.node_port}")
+            node_ports.append(f"{port.protocol} . {port.node_port} : goto nodeport-{port.protocol}-{port.node_port}")
             chains.append(
                 f"    chain nodeport-{port.protocol}-{port.node_port} {{\n"
                 f"        meta mark set meta mark or {_MASQUERADE_MARK}\n        goto {chain}\n    }}"
             )
         chains += _service_chains(chain, port, pod_cidr)
-    blank = "\n"
+    newline = "\n"
     return f"""\
 table {TABLE} {{
     map service-ips {{
         type ipv4_addr . inet_proto . inet_service : verdict
-{_elements(served)}    }}
+{_elements(cluster_ips)}    }}
     map service-nodeports {{
         type inet_proto . inet_service : verdict
-{_elements(on_nodes)}    }}
+{_elements(node_ports)}    }}
     set no-endpoint-services {{
         type ipv4_addr . inet_proto . inet_service
-{_elements(unserved)}    }}
-{blank.join(chains)}
+{_elements(no_endpoints)}    }}
+{newline.join(chains)}
     chain services {{
         ip daddr . meta l4proto . th dport vmap @service-ips
         fib daddr type local meta l4proto . th dport vmap @service-nodeports
@@ -171,7 +152,7 @@ def _service_chains(chain: str, port: ServicePort, pod_cidr: IPv4Network) -> lis
     choices = ", ".join(f"{number} : goto {chain}-{number}" for number in range(len(port.endpoints)))
     chains = [
         f"    chain {chain}-{number} {{\n"
-        # A pod that reaches itself by way of a service would answer itself directly, and not recognise the answer.
+        # Hairpin traffic needs SNAT, or the reply would bypass the reverse DNAT.
         f"        ip saddr {address} meta mark set meta mark or {_MASQUERADE_MARK}\n"
         f"        meta l4proto {port.protocol} dnat to {address}:{target}\n    }}"
         for number, (address, target) in enumerate(port.endpoints)
@@ -189,15 +170,7 @@ def _elements(elements: list[str]) -> str:
 
 
 class ServiceProxy:
-    """kube-proxy on all nodes of one cluster.
-
-    Args:
-        services: reflector of Services.
-        slices: reflector of EndpointSlices.
-        node_namespaces: the nodes' network namespaces.
-        pod_cidr: the cluster's pod range.
-        elsewhere: what the nodes know of other clusters.
-    """
+    """kube-proxy for all nodes of one cluster."""
 
     def __init__(
         self,
@@ -205,16 +178,16 @@ class ServiceProxy:
         slices: Reflector,
         node_namespaces: Iterable[str],
         pod_cidr: IPv4Network,
-        elsewhere: FarEndpoints,
+        remote_endpoints: FarEndpoints,
     ) -> None:
         self._services = services
         self._slices = slices
         self._nodes = tuple(node_namespaces)
         self._pod_cidr = pod_cidr
-        self._elsewhere = elsewhere
+        self._elsewhere = remote_endpoints
 
     async def run(self, fabric_ready: asyncio.Event) -> None:
-        """Run until cancelled; the kernel is not touched before `fabric_ready`. The reflectors are run by others."""
+        """Sync the rules from `fabric_ready` until cancelled. The caller runs the reflectors."""
         changed = asyncio.Event()
         for reflector in (self._services, self._slices):
             reflector.add_handler(lambda _change: changed.set())
@@ -241,16 +214,15 @@ class ServiceProxy:
             loaded = tables
 
     def _tables(self) -> dict[str, str]:
-        """The table of each node; those that know the same of other clusters have the same."""
-        spanning = {
+        global_services = {
             (service["metadata"]["namespace"], service["metadata"]["name"])
             for service in self._services
             if self._elsewhere.spans(service)
         }
 
         @cache
-        def table(known: frozenset[FarEndpoint]) -> str:
-            elsewhere = [each for each in known if (each.namespace, each.service) in spanning]
-            return proxy_table(service_ports(self._services, self._slices, elsewhere), self._pod_cidr)
+        def table(remote: frozenset[FarEndpoint]) -> str:
+            backends = [entry for entry in remote if (entry.namespace, entry.service) in global_services]
+            return proxy_table(service_ports(self._services, self._slices, backends), self._pod_cidr)
 
         return {node: table(self._elsewhere.of(node)) for node in self._nodes}

@@ -19,7 +19,7 @@ _CILIUM = "cilium.io"
 
 _Rule = tuple[str, Sequence[str], Sequence[str]]
 
-# Not by the names of Kubernetes' own roles, which a real API server has from the start.
+# Prefixed to avoid a conflict with a real API server's default roles.
 _ROLES: dict[str, tuple[_Rule, ...]] = {
     "meshproof:node-agents": (
         ("", ("nodes", "pods"), (*_READ, "create", "delete", "patch", "update")),
@@ -73,7 +73,7 @@ _MESH_ROLES: dict[Cni, dict[str, tuple[_Rule, ...]]] = {
         ),
     },
     Cni.CILIUM_CLUSTERMESH: {
-        # One process plays the agents and the clustermesh API server, so one identity has the rights of both.
+        # One process simulates the agents and clustermesh-apiserver, so it needs the permissions of both.
         "cilium": (
             ("", ("nodes", "pods", "namespaces", "services", "configmaps", "secrets"), _READ),
             ("", ("nodes/status",), ("patch",)),
@@ -100,7 +100,7 @@ _SUBJECTS: dict[str, KubeObject] = {
 
 
 def component_roles(cni: Cni) -> list[KubeObject]:
-    """A ClusterRole and its binding for each of the components of a lab with that CNI."""
+    """Return a ClusterRole and ClusterRoleBinding for each simulated component."""
     objects = []
     for name, rules in {**_ROLES, **_MESH_ROLES[cni]}.items():
         objects += [_cluster_role(name, rules), _binding(name)]
@@ -108,7 +108,7 @@ def component_roles(cni: Cni) -> list[KubeObject]:
 
 
 def verifier_roles(plan: Plan, region: str) -> list[KubeObject]:
-    """What `meshproof rbac` generates when every capability is enabled."""
+    """Return the output of `meshproof rbac` with every capability enabled."""
     fleet = Fleet(plan, "lab", clusters=(), capabilities=frozenset(Capability), outage_timer=True)
     return [probe_namespace(fleet), *rbac_objects(fleet, roles(fleet, region, policy_dry_run=True))]
 

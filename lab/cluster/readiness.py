@@ -1,7 +1,7 @@
-"""When a lab is as its plan says it starts: seen in kernels, daemons and answers, not in what was asked for.
+"""Wait until a lab's API servers, dataplane, pods, DNS and egress work.
 
-Runs in the container, as a part of its start and later as `python -m lab.cluster.readiness FOLDER [SECONDS]`. Every
-look is cheap (a file in /proc, a line from a control socket), because the lab's start is busy enough without it.
+Runs inside the lab, at start-up or as `python -m lab.cluster.readiness FOLDER [SECONDS]`. Checks must be cheap because
+they compete with start-up for CPU.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from lab.runtime.paths import LabFolder
 from lab.topology import EGRESS, LabNode, LabRegion, LabTopology, topology_from_spec
 
 START_DEADLINE = timedelta(seconds=120)
-"""Ten times what a large lab takes on a busy machine; one that is not up by then will not come."""
+"""Ten times the start-up time of a large lab on a busy host."""
 
 API_DEADLINE = timedelta(seconds=150)
-"""Ten times what three of Kubernetes' own API servers take. The lab's own take one second."""
+"""Ten times the start-up time of three real kube-apiservers."""
 
 _LOOK_EVERY = timedelta(milliseconds=25)
 _REAL_API_INTERVAL = timedelta(milliseconds=500)
@@ -42,18 +42,18 @@ _PROBE_LABEL = "meshproof/run"
 
 
 class NotReadyError(Exception):
-    """What is still missing, in one sentence."""
+    """A readiness condition does not hold."""
 
 
 class Deadline:
-    """The end of the time that several waits have together."""
+    """A deadline shared by consecutive waits."""
 
     def __init__(self, within: timedelta, interval: timedelta = _LOOK_EVERY) -> None:
         self._interval = interval
         self._end = time.monotonic() + within.total_seconds()
 
     def wait_for(self, check: Callable[..., Any], *arguments: Any) -> None:
-        """Repeat a check until it no longer raises; on the deadline its last word stands."""
+        """Retry a check until it passes; at the deadline, raise its last error."""
         retrying = Retrying(
             retry=retry_if_exception_type((NotReadyError, UnreadableError)),
             stop=stop_after_delay(max(0.0, self._end - time.monotonic())),
@@ -64,11 +64,7 @@ class Deadline:
 
 
 def await_api(folder: LabFolder, topology: LabTopology) -> None:
-    """Return once the API server of every region says that it is ready.
-
-    Raises:
-        UnreadableError: one does not in time.
-    """
+    """Wait for /readyz in every region. Raises UnreadableError on timeout."""
     deadline = Deadline(API_DEADLINE)
     clusters = _clusters(folder)
     for region in topology.regions:
@@ -76,11 +72,11 @@ def await_api(folder: LabFolder, topology: LabTopology) -> None:
 
 
 def await_mesh(folder: LabFolder, topology: LabTopology, within: timedelta = START_DEADLINE) -> None:
-    """Return once the mesh on every node, pods, DNS and the way out of every region are as planned.
+    """Wait for the CNI on every node, and for pods, DNS and egress in every region.
 
     Raises:
-        NotReadyError: something is still missing at the end of that time.
-        UnreadableError: an API server no longer answers.
+        NotReadyError: a condition does not hold at the deadline.
+        UnreadableError: an API server does not respond.
     """
     deadline = Deadline(within, _REAL_API_INTERVAL if topology.real_nodes else _LOOK_EVERY)
     clusters = _clusters(folder)
@@ -89,111 +85,87 @@ def await_mesh(folder: LabFolder, topology: LabTopology, within: timedelta = STA
     for node in topology.nodes:
         deadline.wait_for(mesh.check_node, topology, node)
     for region in topology.regions:
-        # Whoever needs the database waits for it: most of a lab's users can begin before. On real nodes their pods
-        # would compete for CPU with Patroni's bootstrap, which does not recover from a lost lease.
-        apart = plan.namespace(region.name) if topology.database and not topology.real_nodes else ""
-        deadline.wait_for(check_pods, clusters[region.name], apart)
-        deadline.wait_for(check_workloads, clusters[region.name], apart)
+        # Most checks can start before the database is ready. On real nodes, however, probe pods would compete for CPU
+        # with Patroni's bootstrap, which does not recover from a lost lease.
+        skip_namespace = plan.namespace(region.name) if topology.database and not topology.real_nodes else ""
+        deadline.wait_for(check_pods, clusters[region.name], skip_namespace)
+        deadline.wait_for(check_workloads, clusters[region.name], skip_namespace)
         deadline.wait_for(check_dns, region)
         deadline.wait_for(check_egress, region)
 
 
 def main_table(node: LabNode) -> frozenset[IPv4Network]:
-    """The prefixes of the node's main routing table that lead somewhere."""
-    with netns.inside(node.netns), open("/proc/thread-self/net/route") as table:  # noqa: PTH123 - a file of the kernel
+    """Return the prefixes in the node's main routing table, except reject routes."""
+    with netns.inside(node.netns), open("/proc/thread-self/net/route") as table:  # noqa: PTH123 - procfs
         return frozenset(parse_routes(table.read()))
 
 
 def parse_routes(table: str) -> Iterator[IPv4Network]:
-    """The prefixes of /proc/net/route that lead somewhere: numbers in it are hexadecimal, in host byte order."""
+    """Yield the prefixes in /proc/net/route (hexadecimal, host byte order), except reject routes."""
     for line in table.splitlines()[1:]:
         _, destination, _, flags, _, _, _, mask, *_ = line.split()
         if not int(flags, 16) & _REJECT:
             yield IPv4Network((_host_order(destination), str(_host_order(mask))))
 
 
-def check_pods(cluster: AdminReader, apart: str) -> None:
-    """Every pod that the cluster was seeded with is ready. Probe pods are somebody else's to wait for.
-
-    Args:
-        cluster: whose pods.
-        apart: a namespace whose pods are somebody else's to wait for; "" for none.
-
-    Raises:
-        NotReadyError: one is not.
-    """
+def check_pods(cluster: AdminReader, skip_namespace: str) -> None:
+    """Raise NotReadyError unless all pods are Ready, except probe pods and those in `skip_namespace`."""
     for pod in cluster.items(f"/api/v1/pods?labelSelector=!{_PROBE_LABEL}"):
-        if pod["metadata"]["namespace"] == apart:
+        if pod["metadata"]["namespace"] == skip_namespace:
             continue
         if not is_ready(pod):
             name = f"{pod['metadata']['namespace']}/{pod['metadata']['name']}"
             phase = pod.get("status", {}).get("phase", "unknown")
-            why = pod.get("status", {}).get("message", "")
-            raise NotReadyError(f"{cluster.region}: pod {name} is {phase}, not ready{why and f': {why}'}")
+            reason = pod.get("status", {}).get("message", "")
+            raise NotReadyError(f"{cluster.region}: pod {name} is {phase}, not ready{reason and f': {reason}'}")
 
 
-def check_workloads(cluster: AdminReader, apart: str) -> None:
-    """The cluster's own account of its workloads is up to date: whoever asks it sees all replicas ready.
-
-    Args:
-        cluster: whose workloads.
-        apart: as in `check_pods`.
-
-    Raises:
-        NotReadyError: one has fewer ready than it should have.
-    """
+def check_workloads(cluster: AdminReader, skip_namespace: str) -> None:
+    """Raise NotReadyError unless all workloads outside `skip_namespace` report every replica ready."""
     for item in cluster.items("/apis/apps/v1/daemonsets"):
         status = item.get("status", {})
         _compare(cluster, item, status.get("desiredNumberScheduled", 0), status.get("numberReady", 0))
     for kind in ("deployments", "statefulsets"):
         for item in cluster.items(f"/apis/apps/v1/{kind}"):
-            if item["metadata"]["namespace"] != apart:
+            if item["metadata"]["namespace"] != skip_namespace:
                 _compare(cluster, item, item["spec"]["replicas"], item.get("status", {}).get("readyReplicas", 0))
 
 
-def _compare(cluster: AdminReader, workload: dict[str, Any], wanted: int, ready: int) -> None:
-    if not 0 < wanted <= ready:
+def _compare(cluster: AdminReader, workload: dict[str, Any], desired: int, ready: int) -> None:
+    if not 0 < desired <= ready:
         name = f"{workload['metadata']['namespace']}/{workload['metadata']['name']}"
-        raise NotReadyError(f"{cluster.region}: {name} has {ready} of {wanted} replicas ready")
+        raise NotReadyError(f"{cluster.region}: {name} has {ready} of {desired} replicas ready")
 
 
 def check_dns(region: LabRegion) -> None:
-    """The cluster's DNS answers at its service address, asked from a node.
-
-    Raises:
-        NotReadyError: it does not answer, or not with success.
-    """
+    """Raise NotReadyError unless a node can resolve a name through the DNS ClusterIP."""
     name = "kubernetes.default.svc.cluster.local"
     address = region.plan.dns_address
-    with netns.open_socket(region.nodes[-1].netns, socket.AF_INET, socket.SOCK_DGRAM) as asker:
-        asker.settimeout(_ANSWER_TIMEOUT_S)
+    with netns.open_socket(region.nodes[-1].netns, socket.AF_INET, socket.SOCK_DGRAM) as client:
+        client.settimeout(_ANSWER_TIMEOUT_S)
         try:
-            asker.connect((str(address), 53))
-            asker.send(_dns_query(name))
-            answer = asker.recv(512)
+            client.connect((str(address), 53))
+            client.send(_dns_query(name))
+            response = client.recv(512)
         except OSError as error:
-            raise NotReadyError(f"{region.name}: DNS at {address} does not answer: {error}") from None
-    code = answer[3] & 0x0F
-    if code:
-        raise NotReadyError(f"{region.name}: DNS at {address} answers {name} with code {code}")
+            raise NotReadyError(f"{region.name}: DNS query to {address} failed: {error}") from None
+    rcode = response[3] & 0x0F
+    if rcode:
+        raise NotReadyError(f"{region.name}: DNS at {address} returned RCODE {rcode} for {name}")
 
 
 def check_egress(region: LabRegion) -> None:
-    """The host on the internet answers a node, and sees the node's public address.
-
-    Raises:
-        NotReadyError: it does not answer, or sees another.
-    """
+    """Raise NotReadyError unless a node reaches the egress target, SNATed to its public address."""
     node = region.nodes[-1]
-    with netns.open_socket(node.netns, socket.AF_INET, socket.SOCK_STREAM) as asker:
-        asker.settimeout(_ANSWER_TIMEOUT_S)
+    with netns.open_socket(node.netns, socket.AF_INET, socket.SOCK_STREAM) as client:
+        client.settimeout(_ANSWER_TIMEOUT_S)
         try:
-            asker.connect((str(EGRESS.address), EGRESS.port))
-            seen = asker.recv(64).decode().strip()
+            client.connect((str(EGRESS.address), EGRESS.port))
+            source = client.recv(64).decode().strip()
         except OSError as error:
-            raise NotReadyError(f"{EGRESS.address} does not answer {node.name}: {error}") from None
-    if seen != str(node.public_address):
-        raise NotReadyError(f"{EGRESS.address} sees {node.name} as {seen}, not {node.public_address}")
+            raise NotReadyError(f"{node.name} cannot connect to {EGRESS.address}: {error}") from None
+    if source != str(node.public_address):
+        raise NotReadyError(f"{node.name} reached {EGRESS.address} from {source}, expected {node.public_address}")
 
 
 def _clusters(folder: LabFolder) -> dict[str, AdminReader]:
@@ -206,13 +178,13 @@ def _host_order(digits: str) -> IPv4Address:
 
 
 def _dns_query(name: str) -> bytes:
-    """A question for the A records of a name (RFC 1035, 4.1)."""
+    """Encode an A query (RFC 1035, section 4.1)."""
     labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
     return struct.pack("!6H", 1, 0x0100, 1, 0, 0, 0) + labels + struct.pack("!BHH", 0, 1, 1)
 
 
 def main(folder: LabFolder, within: timedelta = START_DEADLINE) -> int:
-    """Wait until the lab in that folder is as at its start; on standard error what is missing when it is not."""
+    """Wait for the lab and return the exit code; on timeout, print the unmet condition to stderr."""
     try:
         await_mesh(folder, topology_from_spec(json.loads(folder.spec.read_text())), within)
     except (NotReadyError, UnreadableError) as error:
@@ -222,7 +194,7 @@ def main(folder: LabFolder, within: timedelta = START_DEADLINE) -> int:
 
 
 if __name__ == "__main__":
-    # As a program this module is there twice, and the profiles raise the errors of the one that they import.
+    # Profiles raise the NotReadyError of the imported module, which `__main__` would not catch.
     from lab.cluster import readiness
 
     sys.exit(readiness.main(LabFolder(Path(sys.argv[1])), *(timedelta(seconds=float(each)) for each in sys.argv[2:])))

@@ -1,3 +1,3 @@
-"""The database in a lab: what a cluster holds of it, and what runs it."""
+"""The lab's database: CockroachDB if it is available, else PostgreSQL with Patroni as a stand-in."""
 
 from lab.database.manifests import objects as objects

@@ -1,7 +1,7 @@
-"""The database's certificates, and the Secrets by which its pods have them.
+"""Issue the lab database's TLS certificates and package them as Secrets.
 
-All regions trust one authority, whose key stays in the lab's own folder and is in no cluster. The stand-in's store has
-an authority of its own: who holds a certificate of the database cannot write there.
+All regions trust one CA, whose key stays in the lab's directory. Patroni's DCS (etcd) has a separate CA, so a database
+certificate grants no access to it.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from provision.pki import LOOPBACK, Authority, KeyPair, node_names, pod_wildcard
 
 SUPERUSER = "root"
 STORE = "database-store"
-"""Name of the store's headless Service, and of its StatefulSet."""
+"""Name of the DCS's headless Service and StatefulSet."""
 
 STORE_NODE_SECRET, STORE_CLIENT_SECRET = f"{STORE}.node", f"{STORE}.client"
 
 _FOLDER, _STORE_FOLDER = "database", "database-store"
 _NODE = "node"
-"""The common name by which database nodes know each other."""
+"""Common name of node certificates."""
 
 _STORE_CLIENT = "cockroachdb"
 _BOTH = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
@@ -36,69 +36,60 @@ _CLIENT = (ExtendedKeyUsageOID.CLIENT_AUTH,)
 
 
 def create(folder: Path, topology: LabTopology) -> dict[str, list[KubeObject]]:
-    """Draw them anew, files below that folder with mode 0600; the Secrets that they come to, by region.
-
-    Args:
-        folder: the lab's pki folder.
-        topology: a lab with a database.
-    """
+    """Issue certificates into the PKI directory `folder` (mode 0600) and return their Secrets by region."""
     plan = database_of(topology.plan)
     secrets = _database(folder / _FOLDER, topology, plan)
     if topology.engine == POSTGRESQL:
-        for region, those in _store(folder / _STORE_FOLDER, topology, plan).items():
-            secrets[region] += those
+        for region, dcs_secrets in _store(folder / _STORE_FOLDER, topology, plan).items():
+            secrets[region] += dcs_secrets
     return secrets
 
 
 def database_access(folder: Path) -> DatabaseAccess:
-    """How root logs in, with what `create` left in the lab's pki folder."""
-    home = folder / _FOLDER
+    """Return the root credentials that `create` wrote to `folder`."""
+    directory = folder / _FOLDER
     return DatabaseAccess(
         user=SUPERUSER,
-        authority=str(home / "ca.pem"),
-        certificate=str(home / f"{SUPERUSER}.pem"),
-        key=str(home / f"{SUPERUSER}-key.pem"),
+        authority=str(directory / "ca.pem"),
+        certificate=str(directory / f"{SUPERUSER}.pem"),
+        key=str(directory / f"{SUPERUSER}-key.pem"),
     )
 
 
-def _database(home: Path, topology: LabTopology, plan: DatabasePlan) -> dict[str, list[KubeObject]]:
-    authority = _authority("meshproof-lab-database", home)
-    # Off the clusters, as guides have it ("my-safe-directory"): faults sign certificates with it.
-    authority.write_key()
-    root = authority.issue(SUPERUSER, usages=_CLIENT)
+def _database(directory: Path, topology: LabTopology, plan: DatabasePlan) -> dict[str, list[KubeObject]]:
+    ca = _authority("meshproof-lab-database", directory)
+    # Faults sign certificates with this key.
+    ca.write_key()
+    root = ca.issue(SUPERUSER, usages=_CLIENT)
     secrets = {}
     for region in topology.regions:
         names = node_names(plan, region.name)
-        node = authority.issue(
-            _NODE, usages=_BOTH, names=names, addresses=[LOOPBACK], folder=_folder(home / region.name)
-        )
+        node = ca.issue(_NODE, usages=_BOTH, names=names, addresses=[LOOPBACK], folder=_folder(directory / region.name))
         namespace = plan.namespace(region.name)
         secrets[region.name] = [
-            _secret(namespace, plan.node_secret, authority, "node", node),
-            _secret(namespace, plan.client_secret, authority, f"client.{SUPERUSER}", root),
+            _secret(namespace, plan.node_secret, ca, "node", node),
+            _secret(namespace, plan.client_secret, ca, f"client.{SUPERUSER}", root),
         ]
     return secrets
 
 
-def _store(home: Path, topology: LabTopology, plan: DatabasePlan) -> dict[str, list[KubeObject]]:
-    authority = _authority("meshproof-lab-database-store", home)
-    client = authority.issue(_STORE_CLIENT, usages=_CLIENT)
+def _store(directory: Path, topology: LabTopology, plan: DatabasePlan) -> dict[str, list[KubeObject]]:
+    ca = _authority("meshproof-lab-database-store", directory)
+    client = ca.issue(_STORE_CLIENT, usages=_CLIENT)
     secrets = {}
     for region in topology.regions:
         namespace = plan.namespace(region.name)
         names = ("localhost", STORE, *pod_wildcards(STORE, namespace))
-        node = authority.issue(
-            STORE, usages=_BOTH, names=names, addresses=[LOOPBACK], folder=_folder(home / region.name)
-        )
+        node = ca.issue(STORE, usages=_BOTH, names=names, addresses=[LOOPBACK], folder=_folder(directory / region.name))
         secrets[region.name] = [
-            _secret(namespace, STORE_NODE_SECRET, authority, "node", node),
-            _secret(namespace, STORE_CLIENT_SECRET, authority, "client", client),
+            _secret(namespace, STORE_NODE_SECRET, ca, "node", node),
+            _secret(namespace, STORE_CLIENT_SECRET, ca, "client", client),
         ]
     return secrets
 
 
-def _authority(name: str, home: Path) -> Authority:
-    return Authority(name, _folder(home))
+def _authority(name: str, directory: Path) -> Authority:
+    return Authority(name, _folder(directory))
 
 
 def _folder(path: Path) -> Path:
@@ -106,10 +97,10 @@ def _folder(path: Path) -> Path:
     return path
 
 
-def _secret(namespace: str, name: str, authority: Authority, entry: str, pair: KeyPair) -> KubeObject:
-    """A Secret with the authority's certificate, and a certificate and its key, as files that the database expects."""
+def _secret(namespace: str, name: str, ca: Authority, entry: str, pair: KeyPair) -> KubeObject:
+    """Return a Secret with ca.crt, ENTRY.crt and ENTRY.key."""
     files: Mapping[str, Path] = {
-        "ca.crt": authority.certificate_file,
+        "ca.crt": ca.certificate_file,
         f"{entry}.crt": pair.certificate,
         f"{entry}.key": pair.key,
     }

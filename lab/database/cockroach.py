@@ -1,7 +1,4 @@
-"""CockroachDB itself, where its program is given: the container of its published manifests.
-
-Its image brings nothing but the program, at the place where the vendor's has it.
-"""
+"""Run a user-supplied CockroachDB binary in lab pods, as the vendor's manifests do."""
 
 from __future__ import annotations
 
@@ -24,22 +21,14 @@ _INITIALISED = "already been initialized"
 
 
 def files() -> dict[str, Path]:
-    """What the image has: the program."""
+    """Return the image's files as {container path: host path}."""
     program = cockroach_program()
     return {str(_PROGRAM): program} if program else {}
 
 
 def command(plan: DatabasePlan, region: str, zone: str, regions: Sequence[str], data: str) -> list[str]:
-    """What a node runs: joined with all nodes of all regions, and known by its stable name.
-
-    Args:
-        plan: the database's names, ports and size.
-        region: the first tier of its locality.
-        zone: the second one.
-        regions: all of them.
-        data: where its volume is mounted.
-    """
-    joined = ",".join(
+    """Return the `cockroach start` command that joins all nodes in `regions`; `data` is the store's path."""
+    join_list = ",".join(
         f"{plan.service}-{number}.{plan.service}.{plan.namespace(other)}.svc.cluster.local:{plan.sql_port}"
         for other in regions
         for number in range(plan.replicas)
@@ -47,26 +36,19 @@ def command(plan: DatabasePlan, region: str, zone: str, regions: Sequence[str], 
     start = (
         f"exec {_PROGRAM} start --logtostderr=WARNING --certs-dir={plan.certificate_folder} "
         f"--advertise-host=$(hostname -f) --listen-addr=:{plan.sql_port} --http-addr=0.0.0.0:{plan.console_port} "
-        f"--join={joined} --locality=region={region},zone={zone} "
+        f"--join={join_list} --locality=region={region},zone={zone} "
         f"--cache={_CACHE} --max-sql-memory={_SQL_MEMORY} --store=path={data}"
     )
     return ["/bin/bash", "-ec", start]
 
 
 def initialisation(plan: DatabasePlan, region: str) -> KubeObject:
-    """The pod that makes one cluster of the nodes, once, asking again while nobody answers.
-
-    It stays, like the guides' pod for clients: with root's certificate beside the program.
-
-    Args:
-        plan: the database's names.
-        region: whose first node is asked.
-    """
+    """Return a pod that retries `cockroach init` against the region's first node, then idles as a root client."""
     namespace = plan.namespace(region)
     host = f"{plan.service}-0.{plan.service}.{namespace}.svc.cluster.local:{plan.sql_port}"
     script = f"""\
-until said=$({_PROGRAM} init --certs-dir={_CLIENT_CERTIFICATES} --host={host} 2>&1); do
-    case $said in *"{_INITIALISED}"*) break ;; esac
+until output=$({_PROGRAM} init --certs-dir={_CLIENT_CERTIFICATES} --host={host} 2>&1); do
+    case $output in *"{_INITIALISED}"*) break ;; esac
     sleep 0.5
 done
 exec sleep infinity
@@ -84,5 +66,5 @@ exec sleep infinity
         "tolerations": TOLERATE_ALL,
         "volumes": [{"name": "client-certs", "secret": {"secretName": plan.client_secret, "defaultMode": 0o400}}],
     }
-    # To policy it is a client like any other.
+    # The client label makes the network policy admit it.
     return pod(namespace, "cluster-init", {"app": "cockroachdb-client", "job": "cluster-init"}, spec)

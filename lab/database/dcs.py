@@ -1,4 +1,4 @@
-"""The stand-in's store: one etcd member in every region, in which Patroni's members agree on who is the primary."""
+"""Manifests for Patroni's distributed configuration store (DCS): etcd with one member per region."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ _PORTS = (("client", CLIENT_PORT), ("peer", PEER_PORT))
 _CERTIFICATES, _DATA = "/etc/database-store", "/var/lib/database-store"
 _DATA_BYTES = 64 << 20
 _HEARTBEAT_MS, _ELECTION_MS = 150, 1500
-"""Half as patient again as etcd is by default: a lab's machine is busy, and a lost leader is to be replaced soon."""
+"""1.5 times etcd's defaults, to tolerate a busy host and still elect a leader quickly."""
 
 
 def member_host(plan: DatabasePlan, region: str) -> str:
-    """The name by which everybody reaches a region's member."""
+    """Return the FQDN of the region's etcd member."""
     return f"{STORE}-0.{STORE}.{plan.namespace(region)}.svc.cluster.local"
 
 
 def objects(
-    topology: LabTopology, region: LabRegion, plan: DatabasePlan, place: LabNode, image: str
+    topology: LabTopology, region: LabRegion, plan: DatabasePlan, node: LabNode, image: str
 ) -> list[KubeObject]:
-    """The headless Service, the StatefulSet and its pod, on that node."""
+    """Return the headless Service, the StatefulSet and its PVC, pinned to `node`."""
     namespace = plan.namespace(region.name)
     service = {
         "apiVersion": "v1",
@@ -35,7 +35,7 @@ def objects(
         "metadata": {"name": STORE, "namespace": namespace, "labels": dict(_LABELS)},
         "spec": {
             "clusterIP": "None",
-            # Members look for each other before any of them is ready.
+            # Members must resolve each other before any is ready.
             "publishNotReadyAddresses": True,
             "ports": [{"name": name, "port": port, "protocol": "TCP", "targetPort": name} for name, port in _PORTS],
             "selector": dict(_LABELS),
@@ -66,12 +66,12 @@ def objects(
         ],
     }
     workload = Workload(namespace, STORE, spec, _LABELS)
-    return [service, *stateful_set(region, workload, STORE, [place], [volume_claim("datadir", _DATA_BYTES)])]
+    return [service, *stateful_set(region, workload, STORE, [node], [volume_claim("datadir", _DATA_BYTES)])]
 
 
 def _arguments(topology: LabTopology, region: LabRegion, plan: DatabasePlan) -> list[str]:
-    def url(port: int, of: LabRegion = region) -> str:
-        return f"https://{member_host(plan, of.name)}:{port}"
+    def url(port: int, member: LabRegion = region) -> str:
+        return f"https://{member_host(plan, member.name)}:{port}"
 
     members = ",".join(f"{other.name}={url(PEER_PORT, other)}" for other in topology.regions)
     tls = [
@@ -96,9 +96,9 @@ def _arguments(topology: LabTopology, region: LabRegion, plan: DatabasePlan) -> 
         f"--heartbeat-interval={_HEARTBEAT_MS}",
         f"--election-timeout={_ELECTION_MS}",
         "--pre-vote",
-        # etcd looks for the name of whoever calls by the address it calls from, and pods' addresses have no names.
+        # etcd verifies a peer's SAN by reverse DNS, and pod IPs have no PTR records here.
         "--experimental-peer-skip-client-san-verification",
-        # At "warn" it tells of every look at whether its port is open.
+        # At "warn", etcd logs every TCP readiness probe.
         "--log-level=error",
         *tls,
     ]

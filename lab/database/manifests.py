@@ -1,9 +1,7 @@
-"""The database's place in a cluster: the pods and Services of its published manifests.
+"""Generate the database's StatefulSet and Services for a lab cluster.
 
-They are in cockroachdb/cockroach, `cloud/kubernetes/multiregion`.
-
-Where nobody has asked for the database, its pods do nothing but have names and addresses: they are what DNS, routes and
-policy are checked with.
+Modelled on `cloud/kubernetes/multiregion` in cockroachdb/cockroach. Unless the database is enabled, the pods run
+`pause` and serve only as targets for DNS, routing and policy checks.
 """
 
 from __future__ import annotations
@@ -29,39 +27,34 @@ _CERTIFICATES = "certs"
 _GRACE_S = 60
 _DATA_BYTES = 1 << 30
 _PATIENCE = {"options": [{"name": "timeout", "value": "1"}, {"name": "attempts", "value": "2"}]}
-"""How long a member asks for a name. A region that is gone does not answer for its names either, and the members that
-are left ask for the lost one's before they choose among themselves."""
+"""A short resolver timeout: before a failover, Patroni looks up the lost member, whose region's DNS is down too."""
 
 
 def objects(
     topology: LabTopology, region: LabRegion, plan: DatabasePlan, pause: str, images: standin.Images | None = None
 ) -> list[KubeObject]:
-    """The StatefulSet with its pods, one for each worker as long as there are as many, and the two Services.
+    """Return the region's Services, StatefulSet and engine-specific objects, with pods spread over the workers.
 
-    Where the database is to run, what its engine needs beside it comes along.
-
-    Args:
-        topology: says whether the database is to run, and which.
-        region: whose cluster.
-        plan: how many pods, in which namespace, and what each of them asks for.
-        pause: the image that does nothing.
-        images: the stand-in's; None for those made of this machine's programs.
+    `pause` is the idle image. `images` defaults to `standin.host_images()`.
     """
     namespace = plan.namespace(region.name)
     workers = [node for node in region.nodes if not node.is_control_plane] or list(region.nodes)
-    places = [workers[number % len(workers)] for number in range(plan.replicas)]
-    spec, others = _pod_spec(topology, region, plan, pause, images), _others(topology, region, plan, workers, images)
+    nodes = [workers[number % len(workers)] for number in range(plan.replicas)]
+    spec, engine_objects = (
+        _pod_spec(topology, region, plan, pause, images),
+        _others(topology, region, plan, workers, images),
+    )
     claims = [volume_claim("datadir", plan.storage or _DATA_BYTES)] if topology.database else []
-    public = str(region.plan.service_cidr[plan.sql_port])
+    cluster_ip = str(region.plan.service_cidr[plan.sql_port])
     policy = topology.plan.policy
-    # Policy tells the regions' pods apart by it; nothing else selects by it.
-    place = {policy.region_label: region.name} if policy and policy.region_label else {}
-    workload = Workload(namespace, plan.service, spec, _LABELS, place)
+    # Only network policies select on this label.
+    region_labels = {policy.region_label: region.name} if policy and policy.region_label else {}
+    workload = Workload(namespace, plan.service, spec, _LABELS, region_labels)
     return [
         _service(plan, namespace, plan.service, {"clusterIP": "None", "publishNotReadyAddresses": True}),
-        _service(plan, namespace, plan.public_service, {"clusterIP": public, "clusterIPs": [public]}),
-        *others,
-        *stateful_set(region, workload, plan.service, places, claims),
+        _service(plan, namespace, plan.public_service, {"clusterIP": cluster_ip, "clusterIPs": [cluster_ip]}),
+        *engine_objects,
+        *stateful_set(region, workload, plan.service, nodes, claims),
     ]
 
 
@@ -134,13 +127,12 @@ def _run_stand_in(
 def _others(
     topology: LabTopology, region: LabRegion, plan: DatabasePlan, workers: list[LabNode], images: standin.Images | None
 ) -> list[KubeObject]:
-    """What an engine has beside the pods of the database."""
     if not topology.database:
         return []
-    published = rbac.objects(plan, region.name)
+    common = rbac.objects(plan, region.name)
     if topology.engine == COCKROACHDB:
         first = region is topology.regions[0]
-        return [*published, *([cockroach.initialisation(plan, region.name)] if first else [])]
+        return [*common, *([cockroach.initialisation(plan, region.name)] if first else [])]
     namespace = plan.namespace(region.name)
     images = images or standin.host_images()
     member = configuration(
@@ -151,14 +143,14 @@ def _others(
         folders=standin.folders(DATA_FOLDER, images.programs),
     )
     return [
-        *published,
+        *common,
         config_map(namespace, plan.service, {standin.CONFIGURATION.name: yaml.safe_dump(member, sort_keys=False)}),
         *dcs.objects(topology, region, plan, workers[-1], images.store),
     ]
 
 
 def _readiness(path: str) -> dict[str, Any]:
-    """As in the manifests, but asked at once and every second: nobody should wait for a lab."""
+    """Return the vendor's readiness probe, with no initial delay and a 1 s period."""
     return {"httpGet": {"path": path, "port": "http", "scheme": "HTTPS"}, "periodSeconds": 1, "failureThreshold": 2}
 
 

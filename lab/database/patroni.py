@@ -1,4 +1,4 @@
-"""Patroni's configuration of one member of the stand-in."""
+"""Generate the Patroni configuration for one member of the lab's PostgreSQL cluster."""
 
 from __future__ import annotations
 
@@ -12,22 +12,22 @@ _TIMERS = {"ttl": 20, "loop_wait": 1, "retry_timeout": 3}
 """Seconds; each is the minimum that Patroni accepts. A failover takes at least the TTL of the leader key."""
 
 _SYSTEM_USER = "postgres"
-"""Who the member's processes are, as its image's /etc/passwd has it."""
+"""The OS user in the image's /etc/passwd."""
 
 _NODE = "node"
-"""Common name of the certificate by which members know each other."""
+"""Common name of the members' certificates."""
 
 _REPLICATION, _REWIND = "replicator", "rewind"
 
 
 @dataclass(frozen=True)
 class Folders:
-    """Where a member's files are in its container.
+    """Directories in a member's container.
 
     Attributes:
-        data: outlives the container.
-        private: its own copies of keys, and its socket; nobody else may look into it.
-        programs: PostgreSQL's.
+        data: the persistent volume.
+        private: mode 0700; holds copies of the keys, and the Unix socket.
+        programs: PostgreSQL's binaries.
     """
 
     data: str
@@ -41,26 +41,21 @@ class Folders:
 
     @property
     def store_certificates(self) -> str:
-        """Those for the store."""
+        """The DCS client certificates."""
         return f"{self.private}/store-certificates"
 
     @property
     def socket(self) -> str:
-        """Where Patroni reaches its own PostgreSQL."""
+        """PostgreSQL's Unix socket directory."""
         return f"{self.private}/socket"
 
 
 def configuration(plan: DatabasePlan, region: str, host: str, store: str, folders: Folders) -> dict[str, Any]:
-    """The whole configuration, to be written as YAML.
+    """Return the content of patroni.yaml for the member with FQDN `host`.
 
-    Args:
-        plan: the database's ports and names.
-        region: where the member is; its tag, and part of its name.
-        host: the name by which the others reach it.
-        store: host:port of the store's member in the same region. The member asks no other one.
-        folders: where its files are.
+    `dcs_endpoint` is host:port of the region's etcd member, the only one that it uses.
     """
-    certificates, stores = folders.certificates, folders.store_certificates
+    certificates, dcs_certificates = folders.certificates, folders.store_certificates
     return {
         "scope": plan.service,
         "name": f"{host.partition('.')[0]}.{region}",
@@ -82,11 +77,11 @@ def configuration(plan: DatabasePlan, region: str, host: str, store: str, folder
         "etcd3": {
             "hosts": [store],
             "protocol": "https",
-            # Else Patroni asks the store for its other members and uses those of other regions too.
+            # Disable member discovery, which would add the other regions' endpoints.
             "use_proxies": True,
-            "cacert": f"{stores}/ca.crt",
-            "cert": f"{stores}/client.crt",
-            "key": f"{stores}/client.key",
+            "cacert": f"{dcs_certificates}/ca.crt",
+            "cert": f"{dcs_certificates}/client.crt",
+            "key": f"{dcs_certificates}/client.key",
         },
         "bootstrap": {
             "dcs": _replication(),
@@ -115,11 +110,11 @@ def configuration(plan: DatabasePlan, region: str, host: str, store: str, folder
 
 
 def _replication() -> dict[str, Any]:
-    """What all members have in common: it is written to the store, once."""
+    """Return the cluster-wide configuration that bootstrap writes to the DCS."""
     return {
         **_TIMERS,
         "maximum_lag_on_failover": 1 << 20,
-        # A primary that has ended is replaced, not waited for.
+        # Fail over at once instead of restarting a crashed primary.
         "primary_start_timeout": 0,
         "primary_stop_timeout": 5,
         "synchronous_mode": True,
@@ -128,8 +123,8 @@ def _replication() -> dict[str, Any]:
         "synchronous_node_count": 1,
         "postgresql": {
             "use_pg_rewind": True,
-            # A member that cannot be wound back to where the primary parted from it is copied from the primary: else
-            # it would fail to start for good. What it alone had was acknowledged to nobody.
+            # Reinitialize a member that cannot be rewound, or it would never start. Its divergent writes were not
+            # acknowledged.
             "remove_data_directory_on_rewind_failure": True,
             "remove_data_directory_on_diverged_timelines": True,
             "use_slots": True,
@@ -145,7 +140,7 @@ def _replication() -> dict[str, Any]:
 
 
 def _authentication(folders: Folders) -> dict[str, Any]:
-    """Who members are to each other: there are no passwords."""
+    """Authenticate all roles by client certificate."""
     certificates = folders.certificates
     member = {
         "sslmode": "verify-full",
@@ -158,7 +153,6 @@ def _authentication(folders: Folders) -> dict[str, Any]:
 
 
 def _parameters(folders: Folders) -> dict[str, Any]:
-    """This member's own settings: TLS, a small memory, and little patience with peers that are silent."""
     certificates = folders.certificates
     return {
         "unix_socket_directories": folders.socket,
@@ -169,7 +163,7 @@ def _parameters(folders: Folders) -> dict[str, Any]:
         "ssl_ca_file": f"{certificates}/ca.crt",
         "ssl_min_protocol_version": "TLSv1.2",
         "password_encryption": "scram-sha-256",
-        # Its compiler takes longer to load than any statement here takes to run.
+        # Loading the JIT compiler takes longer than any statement here.
         "jit": "off",
         "shared_buffers": "32MB",
         "max_wal_size": "64MB",
@@ -194,7 +188,7 @@ _ACCESS = [
     f"hostssl replication {_REPLICATION} all cert map=member",
     f"hostssl all {_REWIND} all cert map=member",
 ]
-"""pg_hba.conf, all of it: by the network with a certificate, in the container by the user id."""
+"""Certificate authentication over TCP, peer authentication over the Unix socket."""
 
 _IDENTITIES = [
     f"local {_SYSTEM_USER} {SUPERUSER}",
@@ -202,4 +196,4 @@ _IDENTITIES = [
     f"member {_NODE} {_REPLICATION}",
     f"member {_NODE} {_REWIND}",
 ]
-"""pg_ident.conf: a map, who somebody is, and as whom they may log in."""
+"""Columns: map name, system user or common name, database role."""

@@ -1,7 +1,7 @@
-"""What the database's manifests bring besides its pods and Services: an account, its rights, a disruption budget.
+"""The database's ServiceAccount, RBAC objects and PodDisruptionBudget.
 
-As published in cockroachdb/cockroach, `cloud/kubernetes/multiregion`, but that bindings name the namespace that the
-account is in, and that the budget is of `policy/v1`.
+Modelled on `cloud/kubernetes/multiregion` in cockroachdb/cockroach, except that bindings name the ServiceAccount's
+actual namespace and the budget uses `policy/v1`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _SIGNING_RULE = {
 
 
 def objects(plan: DatabasePlan, region: str) -> list[KubeObject]:
-    """All of it, in the database's namespace of that region."""
+    """Return the objects for the region's database namespace."""
     namespace, name = plan.namespace(region), plan.service_account
     return [
         service_account(namespace, name),
@@ -63,5 +63,5 @@ def _budget(plan: DatabasePlan, namespace: str) -> KubeObject:
 
 
 def _metadata(name: str, namespace: str) -> KubeObject:
-    place = {"namespace": namespace} if namespace else {}
-    return {"name": name, **place, "labels": dict(LABELS)}
+    scope = {"namespace": namespace} if namespace else {}
+    return {"name": name, **scope, "labels": dict(LABELS)}

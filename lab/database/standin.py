@@ -1,4 +1,4 @@
-"""The stand-in's images: PostgreSQL under Patroni, and etcd, as they are installed on this machine."""
+"""Simulated images for the CockroachDB stand-in, built from the host's PostgreSQL, Patroni and etcd."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from lab.runtime.host import LabUnavailableError, etcd_program, postgresql_progr
 
 MEMBER_IMAGE_NAME, STORE_IMAGE = "meshproof/postgresql-patroni", "quay.io/coreos/etcd"
 UID = 1000
-"""Who the processes are: PostgreSQL refuses to run as root."""
+"""PostgreSQL refuses to run as root."""
 
 CONFIGURATION = PurePosixPath("/etc/patroni/patroni.yaml")
 STORE_CERTIFICATES = PurePosixPath("/etc/database-store")
 RUN = PurePosixPath("/run/cockroachdb")
-"""A folder that goes with the pod, in memory."""
+"""An in-memory emptyDir."""
 
 CERTIFICATES_VARIABLE, ETCD_VARIABLE = "CERTIFICATES", "ETCD_URL"
 _PACKAGES = PurePosixPath("/opt/python")
@@ -28,13 +28,12 @@ _PASSWD = Path(__file__).parent / "passwd"
 
 
 SYSCTLS = {"net.ipv4.tcp_syn_retries": "1"}
-"""A standby that looks for the primary at an address where nobody is any more gives up after 3 s, not two minutes:
-PostgreSQL sets no limit of its own there."""
+"""Make a standby's connection to a lost primary fail after 3 s instead of 2 min; PostgreSQL sets no timeout."""
 
 
 @dataclass(frozen=True)
 class Images:
-    """The names of the two images, and the directory of PostgreSQL's programs in the member's."""
+    """The PostgreSQL and etcd image names, and PostgreSQL's binary directory in the former."""
 
     member: str
     store: str
@@ -42,20 +41,20 @@ class Images:
 
 
 def host_images() -> Images:
-    """Those made of this machine's programs. Raises as `member_image`."""
+    """Return the images backed by host programs. Raises LabUnavailableError if one is missing."""
     return Images(member_image(), STORE_IMAGE, str(postgresql_programs()))
 
 
-def folders(data: str, programs: str = "") -> Folders:
-    """Where a member's files are, when its volume is mounted there."""
-    return Folders(data=data, private=str(RUN / "private"), programs=programs)
+def folders(data: str, bin_dir: str = "") -> Folders:
+    """Return a member's directories, with its volume mounted at `data`."""
+    return Folders(data=data, private=str(RUN / "private"), programs=bin_dir)
 
 
 def member_image() -> str:
-    """The image's name, with what is in it for a tag.
+    """Return the image name, tagged with the PostgreSQL and Patroni versions.
 
     Raises:
-        LabUnavailableError: as `_packages`; or PostgreSQL is missing, or etcd, without which no member does anything.
+        LabUnavailableError: PostgreSQL, etcd or a Python package is missing.
     """
     _packages()
     etcd_program()
@@ -64,17 +63,16 @@ def member_image() -> str:
 
 
 def version_of_member() -> str:
-    """What is in the member's image, in words: "PostgreSQL 15.18 with Patroni 4.1.5"."""
+    """Return a version string such as "PostgreSQL 15.18 with Patroni 4.1.5"."""
     return f"{version_in_words(postgresql_programs() / 'postgres')} with Patroni {version('patroni')}"
 
 
 def entry_point(*, real_image: bool = False) -> tuple[str, ...]:
-    """What a member's container runs; $CERTIFICATES is where the database's certificates are mounted.
+    """Return the member's entrypoint; $CERTIFICATES is the mount path of the node Secret.
 
-    PostgreSQL wants its keys to be its own and nobody else's to read, which mounted Secrets are not in every lab: it
-    gets copies. Patroni takes the script's place and so gets the signals: on SIGTERM it hands over and ends PostgreSQL.
-    The host's own Python packages are kept away from the image's (-S): they are of other versions. A `real_image`
-    has its own Python, and starts as root.
+    Keys are copied because PostgreSQL requires an owner and mode that Secret volumes do not always have. Patroni is
+    exec'd so that it receives SIGTERM and releases the leader key. `-S` hides the host's site-packages. A `real_image`
+    has its own Python and starts as root.
     """
     private = folders("").private
     wait_for_etcd = shlex.quote(Path(__file__).with_name("wait_for_etcd.py").read_text())
@@ -97,17 +95,13 @@ export HOME={private} PYTHONPATH={_PACKAGES} PYTHONDONTWRITEBYTECODE=1 PYTHONUNB
 
 
 def files() -> dict[str, Path]:
-    """What the member's image has, and the host has not, in those places."""
+    """Return the image's files as {container path: host path}."""
     return {str(_PACKAGES): _packages(), "/etc/passwd": _PASSWD}
 
 
 @cache
 def _packages() -> Path:
-    """The folder with the Python packages.
-
-    Raises:
-        LabUnavailableError: they are not installed.
-    """
+    """Return the site-packages directory that contains Patroni, or raise LabUnavailableError."""
     missing = [name for name in ("patroni", "etcd", "psycopg") if find_spec(name) is None]
     if missing:
         raise LabUnavailableError(
@@ -123,5 +117,5 @@ def _packages() -> Path:
 
 
 def _interpreter() -> Path:
-    """The very Python that the packages were installed for: some of them are compiled."""
+    """Return the interpreter that the packages' C extensions were built for."""
     return Path(sys._base_executable).resolve()  # type: ignore[attr-defined]

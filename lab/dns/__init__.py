@@ -1,5 +1,1 @@
-"""Cluster DNS: what plays CoreDNS in the lab's coredns pods, and what it is told.
-
-A recursor of the distribution answers: from a zone file made of Services and EndpointSlices, and from the servers that
-the Corefile names. Its files lie in the nodes' host trees, which the pods mount.
-"""
+"""Cluster DNS for the lab: CoreDNS if it is available, else PowerDNS Recursor configured from the Corefile."""

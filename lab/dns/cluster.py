@@ -1,7 +1,6 @@
-"""Keeps the DNS servers of one cluster as its objects and its Corefile say, in the place of CoreDNS' own plugins.
+"""Keep a lab cluster's DNS pods in sync with its Corefile, Services and EndpointSlices.
 
-CoreDNS looks at its Corefile every half minute, and kubelets take up to a minute to bring it there; here a change
-counts within a second.
+Files reach the pods through a hostPath volume within a second; a ConfigMap volume can take a minute.
 """
 
 from __future__ import annotations
@@ -26,21 +25,16 @@ NAMESPACE = "kube-system"
 SETTLE_S = 0.05
 LOOK_EVERY_S = 0.05
 START_WITHIN_S = 5.0
-"""A server that does not listen to its socket by then is not there any more."""
+"""A server whose control socket does not respond by then is considered dead."""
 
 _ORDER_RELOAD, _ORDER_RESTART = "reload-zones", "quit"
 _CUSTOM = "coredns-custom"
 
 
 class ClusterDns:
-    """The DNS pods of one cluster, as far as they get their orders from it.
+    """Configures PowerDNS Recursor on the nodes of one cluster.
 
-    Args:
-        services: reflector of Services.
-        slices: reflector of EndpointSlices.
-        config_maps: reflector of the ConfigMaps of kube-system.
-        nodes: the nodes that the pods may run on.
-        address: the ClusterIP of the cluster's DNS.
+    `config_maps` watches kube-system, and `address` is the DNS ClusterIP.
     """
 
     def __init__(
@@ -58,48 +52,43 @@ class ClusterDns:
         self._nodes = [_NodeDns(host_tree(node)) for node in nodes]
 
     async def run(self) -> None:
-        """Run until cancelled. The reflectors are run by others."""
-        async with asyncio.TaskGroup() as orders:
+        """Run until cancelled. The caller runs the reflectors."""
+        async with asyncio.TaskGroup() as tasks:
             async for _ in _changes(self._services, self._slices, self._config_maps):
-                for order, folder in self._update():
-                    orders.create_task(_give(order, folder))
+                for command, folder in self._update():
+                    tasks.create_task(_give(command, folder))
 
     def _update(self) -> Iterator[tuple[str, Path]]:
-        """Bring all files up to date; what to tell which servers."""
-        pieces = _pieces(self._config_maps)
+        """Update all files and yield (rec_control command, server directory) for each affected server."""
+        files = _pieces(self._config_maps)
         zones: dict[tuple[str, int], str] = {}
         for node in self._nodes:
-            restart = bool(pieces) and node.configure(pieces, self._address)
+            restart = bool(files) and node.configure(files, self._address)
             reload = False
             for zone, ttl in (node.running or Translation()).local.items():
                 if (zone, ttl) not in zones:
                     zones[zone, ttl] = zone_file(zone, ttl, self._address, self._services, self._slices)
                 reload |= _write(node.folder / server.ZONES / zone, zones[zone, ttl])
-            # The arguments last: servers start when they see them.
+            # Write the arguments file last: servers start as soon as it exists.
             if node.running:
                 for name, text in server.files(node.running).items():
                     _write(node.folder / name, text)
             if restart or reload:
-                order = _ORDER_RESTART if restart else _ORDER_RELOAD
-                yield from ((order, folder) for folder in server.servers(node.folder))
+                command = _ORDER_RESTART if restart else _ORDER_RELOAD
+                yield from ((command, folder) for folder in server.servers(node.folder))
 
 
 class CorefileDelivery:
-    """Brings CoreDNS itself its configuration, as kubelets do within a minute; it finds out all the rest alone.
-
-    Args:
-        config_maps: reflector of the ConfigMaps of kube-system.
-        nodes: the nodes that its pods may run on.
-    """
+    """Copies the Corefile and its imports from the kube-system ConfigMaps to the nodes, for a real CoreDNS."""
 
     def __init__(self, config_maps: Reflector, nodes: Iterable[str]) -> None:
         self._config_maps = config_maps
         self._folders = [host_tree(node) / server.FOLDER for node in nodes]
 
     async def run(self) -> None:
-        """Run until cancelled. The reflector is run by others."""
+        """Run until cancelled. The caller runs the reflector."""
         async for _ in _changes(self._config_maps):
-            # What is imported before what imports it.
+            # Write imported files before the Corefile.
             for name, text in reversed(_pieces(self._config_maps)):
                 config_map, _, key = name.partition("/")
                 for folder in self._folders:
@@ -107,11 +96,7 @@ class CorefileDelivery:
 
 
 class _NodeDns:
-    """What the DNS servers of one node run with.
-
-    Attributes:
-        running: the last configuration that was not refused.
-    """
+    """The DNS configuration of one node; `running` is the last valid one."""
 
     def __init__(self, tree: Path) -> None:
         self.folder = tree / server.FOLDER
@@ -119,17 +104,17 @@ class _NodeDns:
         self._resolver = tree / "etc/resolv.conf"
         self._seen: tuple[tuple[str, str], ...] = ()
 
-    def configure(self, pieces: tuple[tuple[str, str], ...], address: IPv4Address) -> bool:
-        """Take over a configuration, or say in the servers' log why not; whether they have to start anew."""
-        if pieces == self._seen:
+    def configure(self, files: tuple[tuple[str, str], ...], address: IPv4Address) -> bool:
+        """Apply a configuration, or log why it is invalid. Return whether the servers must restart."""
+        if files == self._seen:
             return False
-        first, self._seen = not self._seen, pieces
-        refusal = self.folder / server.REFUSAL
+        first, self._seen = not self._seen, files
+        error_file = self.folder / server.REFUSAL
         resolver = self._resolver.read_text() if self._resolver.exists() else ""
         try:
-            translation = translate(pieces, resolver, (address,))
+            translation = translate(files, resolver, (address,))
         except CorefileError as error:
-            _write(refusal, f"{error}\n")
+            _write(error_file, f"{error}\n")
             if error.at_run_time:
                 return not first
             if not first:
@@ -139,20 +124,20 @@ class _NodeDns:
                     f"[ERROR] plugin/reload: Corefile changed but reload failed: {error}",
                 )
             return False
-        refusal.unlink(missing_ok=True)
-        before, self.running = self.running, translation
+        error_file.unlink(missing_ok=True)
+        previous, self.running = self.running, translation
         if not first:
             self._say("[INFO] Reloading", "[INFO] Reloading complete")
-        return before is not None and before != translation
+        return previous is not None and previous != translation
 
     def _say(self, *lines: str) -> None:
-        """Every DNS pod of the node shows these lines in its log."""
+        """Append lines to the log of every DNS pod on the node."""
         with (self.folder / server.LOG).open("a") as file:
             file.writelines(f"{line}\n" for line in lines)
 
 
 async def _changes(*reflectors: Reflector) -> AsyncIterator[None]:
-    """Once when all is known, and again after each change; changes that come close together count as one."""
+    """Yield after the initial sync and after each burst of changes."""
     changed = asyncio.Event()
     for reflector in reflectors:
         reflector.add_handler(lambda _change: changed.set())
@@ -166,7 +151,7 @@ async def _changes(*reflectors: Reflector) -> AsyncIterator[None]:
 
 
 def _pieces(config_maps: Reflector) -> tuple[tuple[str, str], ...]:
-    """The Corefile and what it may import; nothing when there is none, which changes nothing for those who run."""
+    """Return (name, text) of the Corefile and its importable files, or () if the Corefile is missing."""
     corefile = (config_maps.get("coredns", NAMESPACE) or {}).get("data") or {}
     custom = (config_maps.get(_CUSTOM, NAMESPACE) or {}).get("data") or {}
     if server.COREFILE not in corefile:
@@ -174,36 +159,36 @@ def _pieces(config_maps: Reflector) -> tuple[tuple[str, str], ...]:
     return (PIECE, corefile[server.COREFILE]), *((f"{_CUSTOM}/{key}", text) for key, text in sorted(custom.items()))
 
 
-async def _give(order: str, folder: Path) -> None:
-    """Tell a server; one that is only just starting is given the time."""
+async def _give(command: str, folder: Path) -> None:
+    """Send a rec_control command, retrying while the server starts."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + START_WITHIN_S
-    said = b""
+    output = b""
     while folder.exists() and loop.time() < deadline:
         try:
-            if order == _ORDER_RESTART:
+            if command == _ORDER_RESTART:
                 (folder / server.AGAIN).touch()
             process = await asyncio.create_subprocess_exec(
-                *server.control(order), cwd=folder, stdin=DEVNULL, stdout=PIPE, stderr=PIPE
+                *server.control(command), cwd=folder, stdin=DEVNULL, stdout=PIPE, stderr=PIPE
             )
-        except FileNotFoundError:  # the folder has just gone, with its server
+        except FileNotFoundError:  # the server exited and removed its directory
             return
-        said, complaint = await process.communicate()
+        output, stderr = await process.communicate()
         if process.returncode == 0:
             return
-        said = complaint or said
+        output = stderr or output
         await asyncio.sleep(LOOK_EVERY_S)
     if folder.exists():
-        log.warning("DNS server %s does not take %r: %s", folder.name, order, said.decode().strip())
+        log.warning("DNS server %s: rec_control %s failed: %s", folder.name, command, output.decode().strip())
         shutil.rmtree(folder, ignore_errors=True)
 
 
 def _write(path: Path, text: str) -> bool:
-    """Replace a file in one step, if it says something else; whether it did."""
+    """Replace the file atomically if its content differs, and return whether it did."""
     if path.exists() and path.read_text() == text:
         return False
     path.parent.mkdir(parents=True, exist_ok=True)
-    fresh = path.with_name(f".{path.name}")
-    fresh.write_text(text)
-    fresh.rename(path)
+    temporary = path.with_name(f".{path.name}")
+    temporary.write_text(text)
+    temporary.rename(path)
     return True

@@ -1,4 +1,4 @@
-"""A cluster's own zone, as the `kubernetes` plugin of CoreDNS makes it of Services and EndpointSlices."""
+"""Generate a cluster's DNS zone from Services and EndpointSlices, like CoreDNS's `kubernetes` plugin."""
 
 from __future__ import annotations
 
@@ -9,21 +9,13 @@ from lab.kube.objects import KubeObject
 
 _SERVICE_LABEL = "kubernetes.io/service-name"
 _WEIGHT = 100
-"""The shares of a name's SRV records together."""
+"""Total SRV weight, divided among the targets."""
 
 
 def zone_file(
     zone: str, ttl: int, server: IPv4Address, services: Iterable[KubeObject], slices: Iterable[KubeObject]
 ) -> str:
-    """The zone in the form of RFC 1035, 5.
-
-    Args:
-        zone: its name, "cluster.local".
-        ttl: of every record (s), and of the answer that there is none.
-        server: the address of the cluster's DNS.
-        services: all Services of the cluster.
-        slices: all its EndpointSlices.
-    """
+    """Render a zone file (RFC 1035, section 5); `ttl` is in seconds and also applies to negative responses."""
     head = [
         f"$ORIGIN {zone}.",
         f"$TTL {ttl}",
@@ -56,7 +48,6 @@ def _records(services: Iterable[KubeObject], slices: Iterable[KubeObject]) -> It
             for address in endpoint["addresses"]:
                 hosts.append(f"{endpoint.get('hostname') or address.replace('.', '-')}.{name}")
                 yield f"{hosts[-1]} A {address}"
-                # The name of the Service itself leads to its endpoints only where it has no address of its own.
                 if name in headless:
                     yield f"{name} A {address}"
         if name in headless:
@@ -64,7 +55,7 @@ def _records(services: Iterable[KubeObject], slices: Iterable[KubeObject]) -> It
 
 
 def _ports(name: str, ports: Iterable[KubeObject], hosts: list[str]) -> Iterator[str]:
-    """SRV records, at the name of each port and at that of the Service, where CoreDNS gives those of all ports."""
+    """Yield SRV records for each named port and, as CoreDNS does, for the Service name itself."""
     for port in ports:
         for host in hosts:
             target = f"SRV 0 {_WEIGHT // len(hosts)} {port['port']} {host}"

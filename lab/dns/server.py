@@ -1,8 +1,8 @@
-"""The server that plays CoreDNS: PowerDNS Recursor, its files on a node, and how a container runs it.
+"""Configuration files and container scripts for PowerDNS Recursor, the lab's substitute for CoreDNS.
 
-Of the servers that Debian has it comes nearest: the longest zone decides, also where one that is forwarded lies in one
-that is answered; it says SERVFAIL when no upstream answers; it takes changes by a socket; and it needs half the memory
-of BIND. It is told everything by arguments, since the format of its configuration differs from version to version.
+It is the closest match in Debian: the longest zone wins even if a forwarded zone is inside an authoritative one, dead
+upstreams cause SERVFAIL, it has a control socket, and it needs half of BIND's memory. Settings are passed as arguments
+because the file format differs between versions.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from lab.dns.translation import Translation
 from lab.runtime.waiting import until_in_shell
 
 FOLDER = "var/run/coredns"
-"""In a node's host tree, and in the pods that mount it."""
+"""Relative to the root directory of both the node and the pod."""
 
 COREFILE, CUSTOM = "Corefile", "custom"
-ARGUMENTS, FORWARDS, UNANSWERED, REFUSAL, LOG = "arguments", "forwards", "unanswered.lua", "refusal", "log"
+ARGUMENTS, FORWARDS, UNANSWERED, REFUSAL, LOG = "arguments", "forwards", "rcodes.lua", "config-error", "log"
 ZONES, SERVERS = "zones", "servers"
-"""Folders: a file for each local zone, and a folder for each server that runs on the node."""
+"""Directories with one file per authoritative zone, and one subdirectory per running server."""
 
-AGAIN = "again"
-"""A file in a server's folder: the server ends because it is to start again with other arguments."""
+AGAIN = "restart"
+"""A marker in a server's directory: restart the server when it exits."""
 
 _INSIDE = f"/{FOLDER}"
 
@@ -34,11 +34,11 @@ _CONSTANT_ARGUMENTS = {
     "dnssec": "off",
     "forward-zones-file": f"{_INSIDE}/{FORWARDS}",
     "hint-file": "no",
-    "local-address": "0.0.0.0",  # noqa: S104 - of the pod, as CoreDNS
+    "local-address": "0.0.0.0",  # noqa: S104 - inside the pod
     "loglevel": "3",
     "lua-config-file": f"{_INSIDE}/recursor.lua",
     "max-mthreads": "256",
-    "network-timeout": "2000",  # as CoreDNS waits for an upstream
+    "network-timeout": "2000",  # CoreDNS's upstream timeout
     "nothing-below-nxdomain": "no",
     "pdns-distributes-queries": "no",
     "root-nx-trust": "no",
@@ -49,23 +49,22 @@ _CONSTANT_ARGUMENTS = {
 }
 
 LUA_CONFIGURATION = "addAllowedAdditionalQType(pdns.SRV, {pdns.A}, {mode = pdns.AdditionalMode.ResolveImmediately})\n"
-"""The addresses of the hosts that SRV records name come along, as from CoreDNS."""
+"""Add the A records of SRV targets to the additional section, as CoreDNS does."""
 
-# A changed configuration begins with an empty cache, in CoreDNS too. What is refused ends a server only where there is
-# no former configuration that it could go on with: at its start.
+# As in CoreDNS, a reload empties the cache, and an invalid configuration is fatal only at start-up.
 CONTAINER_SCRIPT = f"""\
 cd {_INSIDE} || exit
-own=$PWD/{SERVERS}/$HOSTNAME
+dir=$PWD/{SERVERS}/$HOSTNAME
 {until_in_shell(f"test -s {ARGUMENTS} || test -s {REFUSAL}")}
-mkdir -p "$own"
+mkdir -p "$dir"
 tail -n 0 -F {LOG} 2>/dev/null & tail=$!
-trap 'rm -rf "$own"; kill $tail $server 2>/dev/null' EXIT
+trap 'rm -rf "$dir"; kill $tail $server 2>/dev/null' EXIT
 trap 'exit 143' TERM
 until test -s {REFUSAL}; do
-    pdns_recursor $(cat {ARGUMENTS}) "--socket-dir=$own" & server=$!
+    pdns_recursor $(cat {ARGUMENTS}) "--socket-dir=$dir" & server=$!
     wait $server
     status=$?
-    rm "$own/{AGAIN}" 2>/dev/null || exit $status
+    rm "$dir/{AGAIN}" 2>/dev/null || exit $status
 done
 cat {REFUSAL}
 exit 1
@@ -76,26 +75,26 @@ cd {_INSIDE} || exit
 {until_in_shell(f"test -s {COREFILE}")}
 exec coredns -conf {COREFILE}
 """
-"""What a container runs where there is a CoreDNS: it needs no more than its configuration."""
+"""The entrypoint for a real CoreDNS."""
 
 
 def files(translation: Translation) -> dict[str, str]:
-    """What lies in the folder for a server to start with that configuration, zone files aside, by name."""
+    """Return the recursor's configuration files, except zone files, as {name: content}."""
     zones = ",".join(f"{zone}={_INSIDE}/{ZONES}/{zone}" for zone in translation.local)
-    lifetime = str(translation.keep_s)
+    max_ttl = str(translation.keep_s)
     upstreams = {str(address) for targets in translation.forwarded.values() for address, _ in targets}
     arguments = {
         **_CONSTANT_ARGUMENTS,
         "auth-zones": zones,
-        # As CoreDNS, it asks again however often one was silent: the quickest first, and all of them before it says
-        # SERVFAIL. Else what was asked while the mesh came up would be refused to others afterwards.
+        # Like CoreDNS, keep trying upstreams that timed out. Otherwise queries sent while the mesh converges would
+        # cause SERVFAIL afterwards.
         "dont-throttle-netmasks": ",".join(sorted(upstreams)),
         "lua-dns-script": f"{_INSIDE}/{UNANSWERED}" if translation.unanswered else "",
-        "max-cache-ttl": lifetime,
-        "max-negative-ttl": lifetime,
+        "max-cache-ttl": max_ttl,
+        "max-negative-ttl": max_ttl,
     }
     return {
-        "recursor.conf": "",  # it insists on having one, and is to take no notice of the machine's own
+        "recursor.conf": "",  # required; also overrides the host's file
         "recursor.lua": LUA_CONFIGURATION,
         UNANSWERED: _codes_script(translation),
         FORWARDS: "".join(
@@ -107,17 +106,17 @@ def files(translation: Translation) -> dict[str, str]:
 
 
 def servers(folder: Path) -> Iterable[Path]:
-    """The folders of the servers that run on a node, or are about to; each holds the socket of its server."""
+    """Return the control socket directory of each running or starting server on a node."""
     return tuple((folder / SERVERS).glob("*"))
 
 
 def control(command: str) -> tuple[str, ...]:
-    """The command line that tells a server something, to be run in its folder: the path of a socket must be short."""
+    """Return a rec_control command line to run in the server's directory, which keeps the socket path short."""
     return ("rec_control", "--config-dir=.", "--socket-dir=.", command)
 
 
 def _codes_script(translation: Translation) -> str:
-    """Answers with a mere code the names for whose longest zone nobody answers."""
+    """Render a Lua hook that returns a fixed RCODE for zones that are neither local nor forwarded."""
     zones: dict[str, str] = dict.fromkeys((*translation.local, *translation.forwarded), "false")
     zones |= {zone: f"pdns.{code}" for zone, code in translation.unanswered.items()}
     table = ", ".join(f'["{zone.rstrip(".")}."] = {code}' for zone, code in zones.items())

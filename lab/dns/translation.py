@@ -1,4 +1,4 @@
-"""From a Corefile to what the recursor is told: who answers for which zone, and for how long answers are kept."""
+"""Translate a Corefile into authoritative zones, forwarded zones and cache TTLs for PowerDNS Recursor."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from analysis.parsers.corefile import PORTS, Address, Corefile, Problem, ServerB
 
 PIECE = "coredns/Corefile"
 PATH = "/etc/coredns/Corefile"
-"""Where CoreDNS finds its configuration, by which its messages call it."""
+"""The path that CoreDNS prints in error messages."""
 
 _SILENT = frozenset({"bind", "health", "pprof", "ready", "reload", "root", "tls"})
-"""Plugins that see no questions."""
+"""Plugins that do not handle queries."""
 
 _REVERSE = ("in-addr.arpa", "ip6.arpa")
 
 
 class CorefileError(Exception):
-    """A server that starts with this configuration refuses it; the text is what CoreDNS would say.
+    """CoreDNS would reject the configuration; the message imitates its output.
 
     Attributes:
-        at_run_time: only a server that runs with it notices, and ends, instead of going on with the former one.
+        at_run_time: the error is detected after a reload and is fatal, so the previous configuration does not survive.
     """
 
     def __init__(self, text: str, *, at_run_time: bool = False) -> None:
@@ -33,14 +33,14 @@ class CorefileError(Exception):
 
 @dataclass(frozen=True)
 class Translation:
-    """What a Corefile means, zone by zone; the longest zone that holds a name decides.
+    """The behaviour of a Corefile by zone; the longest matching zone applies.
 
     Attributes:
-        local: zones that are answered from the cluster's own objects, and the lifetime of their records (s).
-        forwarded: zones whose questions are sent on, and to whom.
-        unanswered: zones for which nobody answers, and with which code then: REFUSED where nothing is configured,
-            SERVFAIL where plugins are that pass a question on to a next one, and there is none.
-        keep_s: for how long at most an answer of somebody else is kept.
+        local: record TTL in seconds for each zone served by the `kubernetes` plugin.
+        forwarded: (address, port) upstreams for each forwarded zone.
+        unanswered: RCODE for other zones: REFUSED without plugins, SERVFAIL if the plugin chain ends without a
+            response.
+        keep_s: maximum cache TTL for forwarded responses.
     """
 
     local: Mapping[str, int] = field(default_factory=dict)
@@ -49,45 +49,46 @@ class Translation:
     keep_s: int = 0
 
 
-def translate(pieces: Sequence[tuple[str, str]], resolver: str, own: Sequence[IPv4Address] = ()) -> Translation:
-    """Say what CoreDNS would do with a configuration.
+def translate(
+    files: Sequence[tuple[str, str]], resolv_conf: str, own_addresses: Sequence[IPv4Address] = ()
+) -> Translation:
+    """Translate a CoreDNS configuration.
 
     Args:
-        pieces: the Corefile (its name is PIECE) and what it may import, as `analysis.parsers.corefile.parse` takes
-        them.
-        resolver: the text of /etc/resolv.conf, for a `forward` to that file.
-        own: the addresses of this DNS itself: with the plugin `loop`, it does not start when it forwards to them.
+        files: (name, text) of the Corefile, named `PIECE`, and of the files that it can import.
+        resolv_conf: the content of /etc/resolv.conf.
+        own_addresses: the server's addresses, for loop detection.
 
     Raises:
-        CorefileError: CoreDNS would refuse it.
+        CorefileError: CoreDNS would reject the configuration.
     """
-    corefile = load(pieces)
+    corefile = load(files)
     if corefile.errors:
         raise CorefileError(_in_corednss_words(corefile.errors[0]))
-    servers = _nameservers(resolver)
+    servers = _nameservers(resolv_conf)
     local: dict[str, int] = {}
     forwarded: dict[str, tuple[tuple[IPv4Address, int], ...]] = {}
-    unanswered = {".": "REFUSED"}
+    rcodes = {".": "REFUSED"}
     for block, address in _plain_addresses(corefile):
         local |= {zone: own_ttl(corefile, zone) for zone in _kubernetes_zones(block, address.zone)}
         for forward in forwards_of(block):
             zone = address.zone if within(address.zone, forward.base) else forward.base
             targets = _targets(forward, servers)
-            _refuse_loop(block, zone, targets, own)
+            _refuse_loop(block, zone, targets, own_addresses)
             if zone not in local:
                 forwarded.setdefault(zone, targets)
-        unanswered[address.zone] = "REFUSED" if _is_idle(block) else "SERVFAIL"
+        rcodes[address.zone] = "REFUSED" if _is_idle(block) else "SERVFAIL"
     limits = [
         kept_for(block, CACHE_LIMIT_S, address.zone)
         for block, address in _plain_addresses(corefile)
         if address.zone != "."
     ]
-    unanswered = {zone: code for zone, code in unanswered.items() if zone not in local and zone not in forwarded}
-    return Translation(local, forwarded, unanswered, max(limits, default=0))
+    rcodes = {zone: code for zone, code in rcodes.items() if zone not in local and zone not in forwarded}
+    return Translation(local, forwarded, rcodes, max(limits, default=0))
 
 
 def _plain_addresses(corefile: Corefile) -> list[tuple[ServerBlock, Address]]:
-    """Every zone that is served in plain DNS at the usual port, with its block."""
+    """Return the zones served over plain DNS on port 53, with their blocks."""
     return [
         (block, address)
         for block in corefile.blocks
@@ -97,23 +98,24 @@ def _plain_addresses(corefile: Corefile) -> list[tuple[ServerBlock, Address]]:
 
 
 def _is_idle(block: ServerBlock) -> bool:
-    """Whether none of its plugins has to do with questions."""
     return all(directive.name in _SILENT for directive in block.directives)
 
 
 def _kubernetes_zones(block: ServerBlock, zone: str) -> list[str]:
-    """The plugin's zones that lie in the block's, without those of addresses whose unknown names go on to others."""
+    """Return the plugin's zones within `zone`, except reverse zones with `fallthrough`."""
     kubernetes = block.first("kubernetes")
     if kubernetes is None:
         return []
-    zones = [canonical(word) for word in kubernetes.arguments] or [zone]
+    zones = [canonical(argument) for argument in kubernetes.arguments] or [zone]
     reverse = [name for name in zones if name.endswith(_REVERSE) and falls_through(kubernetes, name)]
     return [name for name in zones if name not in reverse and within(name, zone)]
 
 
-def _targets(forward: Forward, resolver: tuple[IPv4Address, ...]) -> tuple[tuple[IPv4Address, int], ...]:
-    named = [(server, PORTS["dns"]) for server in resolver if any(each.file for each in forward.upstreams)]
-    targets = (*forward.targets, *named)
+def _targets(forward: Forward, nameservers: tuple[IPv4Address, ...]) -> tuple[tuple[IPv4Address, int], ...]:
+    from_file = [
+        (server, PORTS["dns"]) for server in nameservers if any(upstream.file for upstream in forward.upstreams)
+    ]
+    targets = (*forward.targets, *from_file)
     if not targets:
         line = forward.position.line
         raise CorefileError(f"{PATH}:{line} - Error during parsing: plugin/forward: no nameservers found")
@@ -121,9 +123,9 @@ def _targets(forward: Forward, resolver: tuple[IPv4Address, ...]) -> tuple[tuple
 
 
 def _refuse_loop(
-    block: ServerBlock, zone: str, targets: Sequence[tuple[IPv4Address, int]], own: Sequence[IPv4Address]
+    block: ServerBlock, zone: str, targets: Sequence[tuple[IPv4Address, int]], own_addresses: Sequence[IPv4Address]
 ) -> None:
-    looped = next((target for target in targets if target[0].is_loopback or target[0] in own), None)
+    looped = next((target for target in targets if target[0].is_loopback or target[0] in own_addresses), None)
     if looped and block.first("loop"):
         address, port = looped
         name = "." if zone == "." else f"{zone}."
@@ -133,18 +135,18 @@ def _refuse_loop(
         )
 
 
-def _nameservers(resolver: str) -> tuple[IPv4Address, ...]:
-    found = []
-    for line in resolver.splitlines():
-        words = line.split()
-        if words[:1] == ["nameserver"] and len(words) > 1:
+def _nameservers(resolv_conf: str) -> tuple[IPv4Address, ...]:
+    servers = []
+    for line in resolv_conf.splitlines():
+        fields = line.split()
+        if fields[:1] == ["nameserver"] and len(fields) > 1:
             try:
-                found.append(IPv4Address(words[1]))
+                servers.append(IPv4Address(fields[1]))
             except AddressValueError:
                 continue
-    return tuple(found)
+    return tuple(servers)
 
 
 def _in_corednss_words(problem: Problem) -> str:
-    place = str(problem.position).replace(PIECE, PATH, 1)
-    return f"{place} - Error during parsing: {problem.text}"
+    position = str(problem.position).replace(PIECE, PATH, 1)
+    return f"{position} - Error during parsing: {problem.text}"

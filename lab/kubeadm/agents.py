@@ -1,7 +1,7 @@
-"""`python -m lab.kubeadm.agents CONFIG.json FD...`: the API server relays and the NetworkPolicy enforcers.
+"""Run the API server relays and NetworkPolicy enforcers of a kubeadm lab.
 
-Each descriptor listens on the host's loopback, for one region. Its connections go on from the operator's address to
-the control plane's public one, through the internet gateway and the security group.
+Usage: `python -m lab.kubeadm.agents CONFIG.json FD...`, with one listener on the host's loopback per region.
+Connections are relayed from the administrator's address through the internet gateway and security group.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def _client(config: AgentsConfig, region: LabRegion) -> ApiClient:
 
 
 def main() -> None:
-    """Run until the lab ends."""
+    """Run until the lab stops."""
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     config = AgentsConfig.from_json(json.loads(Path(sys.argv[1]).read_text()))
     listeners = {

@@ -1,4 +1,4 @@
-"""Process 1 of a kubeadm lab: the fabric, a machine for each node, the bootstrap stage, the workloads."""
+"""PID 1 of a kubeadm lab: build the fabric, boot the nodes, install Kubernetes and apply the workloads."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _READY_TIMEOUT = timedelta(minutes=4)
 
 
 class KubeadmContainer(Container):
-    """Has real nodes in place of the lab's own API server and agents."""
+    """An init process that boots real nodes instead of the simulated API server and agents."""
 
     own_sysfs = False  # nodes need the host's /sys/fs/cgroup
 
@@ -54,7 +54,7 @@ class KubeadmContainer(Container):
     def _run_node(self, node: LabNode) -> None:
         os.closerange(3, os.sysconf("SC_OPEN_MAX"))
         argv = nodes.command(node, self._settings)
-        os.execvp(argv[0], argv)  # noqa: S606 - a list of arguments, and no shell
+        os.execvp(argv[0], argv)  # noqa: S606 - no shell needed
 
     def _install(self) -> None:
         try:

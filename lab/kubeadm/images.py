@@ -1,7 +1,7 @@
-"""Container images without a registry.
+"""Build and inspect the OCI image archives that kubeadm lab nodes import instead of using a registry.
 
-Every image of the lab is the nodes' root file system with its own entrypoint. The archive holds a placeholder layer,
-over whose snapshot a node mounts that file system: nothing is unpacked, and all nodes share one page cache.
+Every built-in image is the nodes' root file system with its own entrypoint. A node mounts that file system over the
+snapshot of a placeholder layer, so nothing is unpacked and all nodes share one page cache.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _CONFIGS: Mapping[str, Mapping[str, Any]] = {
 
 
 def archive(configs: Mapping[str, Mapping[str, Any]] = _CONFIGS) -> bytes:
-    """One tar file in the OCI image layout, with an image for each name and its execution parameters."""
+    """Return a tar file in the OCI image layout; `configs` maps image names to execution parameters."""
     files = {"oci-layout": b'{"imageLayoutVersion": "1.0.0"}'}
 
     def blob(kind: str, content: bytes | dict[str, Any]) -> dict[str, Any]:
@@ -52,7 +52,7 @@ def archive(configs: Mapping[str, Mapping[str, Any]] = _CONFIGS) -> bytes:
     common = {"architecture": "amd64", "os": "linux", "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]}}
     manifests = []
     for name, settings in configs.items():
-        # The label gives each image an id of its own; a pod's status would otherwise name any image with that id.
+        # The label makes image IDs unique; a pod's status could otherwise show another image's name.
         process = {"Env": ["PATH=/usr/local/bin:/usr/sbin:/usr/bin"], "Labels": {"name": name}, **settings}
         config = blob("config.v1+json", {**common, "config": process})
         manifest = blob("manifest.v1+json", {"schemaVersion": 2, "config": config, "layers": [layer]})
@@ -61,16 +61,16 @@ def archive(configs: Mapping[str, Mapping[str, Any]] = _CONFIGS) -> bytes:
 
 
 def user_directory() -> Path | None:
-    """The directory of `--images` or $MESHPROOF_IMAGES, if there is one."""
-    named = os.environ.get(IMAGES_VARIABLE)
-    return Path(named).expanduser().resolve() if named else None
+    """Return the directory set by `--images` or $MESHPROOF_IMAGES, if any."""
+    configured = os.environ.get(IMAGES_VARIABLE)
+    return Path(configured).expanduser().resolve() if configured else None
 
 
 def names_in(directory: Path | None) -> list[str]:
-    """The names of the images in a directory's `*.tar` files, which are OCI or `docker save` archives.
+    """Return the image names in a directory's `*.tar` files, which are OCI or `docker save` archives.
 
     Raises:
-        ProvisionError: there is no such file, or one is not an archive of named images.
+        ProvisionError: the directory has no archives, or one is invalid.
     """
     archives = sorted(directory.glob("*.tar")) if directory else []
     if directory and not archives:
@@ -81,7 +81,7 @@ def names_in(directory: Path | None) -> list[str]:
 
 
 def cockroachdb(directory: Path | None) -> str | None:
-    """The name of the CockroachDB image in the directory, if there is one. Raises as `names_in`."""
+    """Return the name of the directory's CockroachDB image, if any. Raises as `names_in`."""
     return next((name for name in names_in(directory) if f"/{cockroach.IMAGE_NAME}:" in f"/{name}"), None)
 
 

@@ -1,7 +1,7 @@
 #!/bin/bash
-# One node: machine.sh DIRECTORY ROOTFS IMAGES CGROUP...   Run in the node's network namespace.
+# Boot a lab node. Run in its network namespace: machine.sh DIRECTORY ROOTFS IMAGES CGROUP...
 #
-# DIRECTORY is its disk. While DIRECTORY/off exists the node stays powered off; without it, a node that ends is an error.
+# DIRECTORY is the node's disk. The node stays powered off while DIRECTORY/off exists; any other exit is an error.
 set -euo pipefail
 shopt -s nullglob
 export DISK=$1 ROOTFS=$2 IMAGES=$3
@@ -17,7 +17,7 @@ enter_cgroups() {
     done
 }
 
-# Like systemd's system.slice: all daemons together compete with the pods, and not each of their threads.
+# Like systemd's system.slice: the daemons share one CPU weight instead of competing with the pods per thread.
 enter_system_cgroup() {
     mkdir "$1/system"
     echo 1 >"$1/system/cgroup.procs"

@@ -57,12 +57,12 @@ class Sandbox:
 
 
 class Enforcer:
-    """Keeps the nftables of one cluster's nodes in step with its pods and policies.
+    """Syncs the nftables rules of one cluster's nodes with its pods and NetworkPolicies.
 
     Attributes:
-        pods: those that have a network.
+        pods: the pods that have a network sandbox.
         policies: the cluster's NetworkPolicies.
-        generation: grows whenever either may have changed.
+        generation: incremented whenever either may have changed.
     """
 
     def __init__(self, region: LabRegion, client: ApiClient) -> None:
@@ -82,16 +82,16 @@ class Enforcer:
                 reflector.add_handler(lambda _change: changed.set())
                 tasks.create_task(reflector.run())
             await synced(*self._watched)
-            seen: dict[str, Path] = {}
+            loaded_roots: dict[str, Path] = {}
             while True:
                 roots = self._node_roots()
-                if self._read_sandboxes(roots) or changed.is_set() or roots != seen:
+                if self._read_sandboxes(roots) or changed.is_set() or roots != loaded_roots:
                     changed.clear()
-                    await self._load(seen := roots)
+                    await self._load(loaded_roots := roots)
                 await asyncio.sleep(POLL_S)
 
     def _node_roots(self) -> dict[str, Path]:
-        """The root directory of each node that is powered on; it changes with every boot."""
+        """Return the root directory of each running node; it changes with every boot."""
         pids = {node.name: host_tree(node.name) / "pid" for node in self._region.nodes}
         return {
             name: Path("/proc", pid, "root")
@@ -100,25 +100,25 @@ class Enforcer:
         }
 
     def _read_sandboxes(self, roots: dict[str, Path]) -> bool:
-        """Return whether they have changed."""
-        found = {}
+        """Refresh the sandboxes and their netns links, and return whether they changed."""
+        current = {}
         for root in roots.values():
             with suppress(OSError):
                 for file in (root / "var/lib/cni/results").glob("*-eth0"):
-                    with suppress(OSError, ValueError, LookupError):  # half written, or of another CNI
+                    with suppress(OSError, ValueError, LookupError):  # partially written, or another CNI's
                         sandbox = self._sandboxes.get(file) or Sandbox.parse(file.read_text(), root)
                         if file in self._sandboxes or sandbox.netns.exists():  # else from before a reboot
-                            found[file] = sandbox
-        before, self._sandboxes = self._sandboxes, found
-        for file in before.keys() - found.keys():
-            link = netns.path(f"{self._region.name}.{before[file].pod}")
-            if link.is_symlink() and link.readlink() == before[file].netns:
+                            current[file] = sandbox
+        previous, self._sandboxes = self._sandboxes, current
+        for file in previous.keys() - current.keys():
+            link = netns.path(f"{self._region.name}.{previous[file].pod}")
+            if link.is_symlink() and link.readlink() == previous[file].netns:
                 link.unlink()
-        for file in found.keys() - before.keys():
-            link = netns.path(f"{self._region.name}.{found[file].pod}")
+        for file in current.keys() - previous.keys():
+            link = netns.path(f"{self._region.name}.{current[file].pod}")
             link.unlink(missing_ok=True)
-            link.symlink_to(found[file].netns)
-        return before.keys() != found.keys()
+            link.symlink_to(current[file].netns)
+        return previous.keys() != current.keys()
 
     async def _load(self, roots: dict[str, Path]) -> None:
         pods, namespaces, policies = self._watched
@@ -129,8 +129,8 @@ class Enforcer:
             if (sandbox := sandboxes.get(pod["metadata"]["uid"]))
         ]
         local = [
-            LocalPod(pod["spec"]["nodeName"], sandbox.device, sandbox.address, known)
-            for pod, known in endpoints(connected, namespaces, ())
+            LocalPod(pod["spec"]["nodeName"], sandbox.device, sandbox.address, endpoint)
+            for pod, endpoint in endpoints(connected, namespaces, ())
             for sandbox in (sandboxes[pod["metadata"]["uid"]],)
         ]
         self.pods, self.generation = local, self.generation + 1
@@ -146,12 +146,12 @@ class Enforcer:
 
 def _guard(pods: list[PolicedPod]) -> str:
     """Drop spoofed sources, and all traffic of a pod until its rules are loaded."""
-    known = ", ".join(sorted(f'"{pod.device}" . {pod.address}' for pod in pods))
+    elements = ", ".join(sorted(f'"{pod.device}" . {pod.address}' for pod in pods))
     return f"""\
 table {GUARD_TABLE} {{
     set pods {{
         type ifname . ipv4_addr
-        {f"elements = {{ {known} }}" if known else ""}
+        {f"elements = {{ {elements} }}" if elements else ""}
     }}
     chain from-pods {{
         type filter hook prerouting priority raw

@@ -1,4 +1,4 @@
-"""The nodes as machines: what their disks hold at first boot, and how they are reached."""
+"""Prepare the disks, SSH keys and boot commands of kubeadm lab nodes."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _HERE = Path(__file__).parent
 
 
 def ssh_host(folder: LabFolder, node: LabNode) -> Host:
-    """The node as the bootstrap stage reaches it from the lab's `internet` namespace."""
+    """Return the node's SSH endpoint, reachable from the `internet` namespace."""
     return Host(
         name=node.name,
         address=str(node.public_address),
@@ -41,7 +41,7 @@ def ssh_host(folder: LabFolder, node: LabNode) -> Host:
 
 
 def write_disks(folder: LabFolder, topology: LabTopology) -> None:
-    """Write each node's own files, and into `folder.ssh` the client key and the public host keys."""
+    """Write the nodes' initial files, and store the client key and public host keys in `folder.ssh`."""
     folder.ssh.mkdir(mode=0o700, exist_ok=True)
     client_key = _generate_key(folder.ssh / "id_ed25519")
     archive, known_hosts = images.archive(), []
@@ -70,13 +70,13 @@ def write_disks(folder: LabFolder, topology: LabTopology) -> None:
 
 
 def command(node: LabNode, settings: Settings) -> list[str]:
-    """The command line that runs the node for as long as the lab lives."""
+    """Return the command line that boots and supervises the node."""
     arguments = (str(host_tree(node.name)), settings.rootfs, settings.images, *settings.cgroups)
     return netns.command(node.netns, ["bash", str(_HERE / "machine.sh"), *arguments])
 
 
 def _copy_image(disk: Path) -> None:
-    """Modes are set here: those of a checkout depend on its umask, and sshd is strict about them."""
+    """Copy the node files with explicit modes: a checkout's depend on its umask, and sshd checks them."""
     shutil.copytree(_HERE / "node", disk)
     for path in (disk, *disk.rglob("*")):
         path.chmod(0o755 if path.is_dir() or path.read_bytes().startswith(b"#!") else 0o644)
@@ -94,5 +94,7 @@ def _write_pki(source: Path, target: Path) -> None:
     shutil.copy(source / "ca.pem", target / "ca.crt")
     shutil.copy(source / "ca-key.pem", target / "ca.key")
     tokens = {entry["user"]: entry["token"] for entry in json.loads((source / "tokens.json").read_text())}
-    rows = (f'{tokens[who.user]},{who.user},,"{",".join(who.groups)}"\n' for who in (ADMIN, VERIFIER))
+    rows = (
+        f'{tokens[identity.user]},{identity.user},,"{",".join(identity.groups)}"\n' for identity in (ADMIN, VERIFIER)
+    )
     write_secret(target / "tokens.csv", "".join(rows).encode())

@@ -1,4 +1,4 @@
-"""The nodes' power switch; machine.sh is its other half."""
+"""Power kubeadm lab nodes off and on, through the marker file that machine.sh watches."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from lab.topology import LabNode
 
 
 def power_off(nodes: Iterable[LabNode]) -> str:
-    """A script for the lab's container that kills all processes of the nodes and waits until they are gone."""
-    each = f"for disk in {' '.join(str(host_tree(node.name)) for node in nodes)}; do"
+    """Return a shell script that kills all processes of the nodes and waits until they exit."""
+    loop = f"for disk in {' '.join(str(host_tree(node.name)) for node in nodes)}; do"
     return (
-        f"{each} touch $disk/off; if read -r pid < $disk/pid; then kill -KILL $pid; fi; done\n"
-        f"{each} while [ -s $disk/pid ]; do sleep 0.05; done; done\n"
+        f"{loop} touch $disk/off; if read -r pid < $disk/pid; then kill -KILL $pid; fi; done\n"
+        f"{loop} while [ -s $disk/pid ]; do sleep 0.05; done; done\n"
     )
 
 
 def power_on(nodes: Iterable[LabNode]) -> str:
-    """A script for the lab's container that makes the nodes boot from their disks again."""
+    """Return a shell script that boots the nodes again."""
     return "".join(f"rm -f {host_tree(node.name)}/off\n" for node in nodes)

@@ -1,4 +1,4 @@
-"""When a node of a kubeadm lab is ready; see `profiles.MeshReadiness`."""
+"""Check that a kubeadm lab node is ready; implements `profiles.MeshReadiness`."""
 
 from __future__ import annotations
 
@@ -10,11 +10,7 @@ from lab.topology import LabNode, LabTopology
 
 
 def check_node(topology: LabTopology, node: LabNode) -> None:
-    """The node reaches the DNS Service of every region, which takes kube-proxy, the CNI and the VPC routes.
-
-    Raises:
-        NotReadyError: it does not.
-    """
+    """Raise NotReadyError unless the node reaches kube-dns in every region, through kube-proxy and the VPC routes."""
     for region in topology.regions:
         with netns.open_socket(node.netns, socket.AF_INET, socket.SOCK_STREAM) as client:
             client.settimeout(0.5)

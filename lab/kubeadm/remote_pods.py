@@ -25,7 +25,7 @@ SYNCED = "meshproof/sync-remote-pods"
 
 
 def policies(plan: Plan, region: RegionPlan) -> list[KubeObject]:
-    """The policy without remote pods, in the database's namespace and in that of the suite's test pods."""
+    """Return the initial policy, without remote pods, for the database and probe namespaces."""
     policy = kubernetes_policy(plan, POLICY, region, lambda _role, _region: ())
     return [
         policy | {"metadata": policy["metadata"] | {"namespace": namespace, "annotations": {SYNCED: "true"}}}
@@ -43,7 +43,7 @@ async def sync(plan: Plan, region: RegionPlan, client: ApiClient, enforcers: Map
     synced = None
     while True:
         await asyncio.sleep(POLL_S)
-        if (current := [each.generation for each in enforcers.values()]) == synced:
+        if (current := [enforcer.generation for enforcer in enforcers.values()]) == synced:
             continue
         spec = kubernetes_policy(plan, POLICY, region, cidrs)["spec"]
         try:

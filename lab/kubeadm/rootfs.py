@@ -69,7 +69,7 @@ _BUILD_TIMEOUT_S = 1200
 
 
 def path() -> Path:
-    """Where the root file system is cached. The name changes with everything that goes into it."""
+    """Return the cache path of the root file system, which includes a hash of all build inputs."""
     default = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "meshproof"
     recipe = repr((_SUITE, _MMDEBSTRAP, _CONDA, _PROGRAMS, distribution("patroni").version))
     cache = Path(os.environ.get("MESHPROOF_CACHE") or default).absolute()
@@ -98,7 +98,7 @@ def ensure(progress: Progress) -> Path:
 
 
 def debian_version(root: Path, package: str) -> str:
-    """The upstream version of an installed Debian package, such as "1.7.24"."""
+    """Return the upstream version of an installed Debian package, such as "1.7.24"."""
     stanza = (root / "var/lib/dpkg/status").read_text().partition(f"Package: {package}\n")[2]
     return stanza.partition("\nVersion: ")[2].partition("-")[0].partition("~")[0]
 
@@ -107,26 +107,26 @@ def _build(root: Path, progress: Progress) -> None:
     for interrupted in root.parent.glob("build-*"):
         shutil.rmtree(interrupted, ignore_errors=True)
     with tempfile.TemporaryDirectory(prefix="build-", dir=root.parent) as scratch:
-        draft, conda = Path(scratch, "root"), Path(scratch, "conda")
+        staging, conda = Path(scratch, "root"), Path(scratch, "conda")
         StepRunner(root.parent / "logs", progress).run(
             Step("install node packages, first start only", source, action, _BUILD_TIMEOUT_S)
-            for source, action in (("conda-forge", partial(_conda, conda)), ("Debian", partial(_debian, draft)))
+            for source, action in (("conda-forge", partial(_conda, conda)), ("Debian", partial(_debian, staging)))
         )
         for folder, programs in _PROGRAMS.items():
-            (draft / folder).mkdir(parents=True, exist_ok=True)
+            (staging / folder).mkdir(parents=True, exist_ok=True)
             for program in programs:
-                next(file for file in conda.rglob(program) if file.is_file()).rename(draft / folder / program)
+                next(file for file in conda.rglob(program) if file.is_file()).rename(staging / folder / program)
         # The same Patroni as in the other labs; it is pure Python.
-        shutil.copytree(str(distribution("patroni").locate_file("patroni")), draft / "opt/python/patroni")
+        shutil.copytree(str(distribution("patroni").locate_file("patroni")), staging / "opt/python/patroni")
         finish = "/usr/bin/python3 -m compileall -q /opt/python && /usr/bin/chmod -R a+rX /opt /usr/local/bin"
-        subprocess.run(["chroot", draft, "/bin/sh", "-c", finish], env={"PATH": search_path()}, check=True)
-        draft.rename(root)
+        subprocess.run(["chroot", staging, "/bin/sh", "-c", finish], env={"PATH": search_path()}, check=True)
+        staging.rename(root)
 
 
 def _debian(target: Path, step: StepContext) -> None:
     if not shutil.which("mmdebstrap"):
         raise LabUnavailableError("mmdebstrap is not installed", remedy="make setup, or apt-get install mmdebstrap")
-    # Its mounts and processes end with this process, however that ends.
+    # The namespaces clean up mmdebstrap's mounts and processes even if this process is killed.
     contained = ("setpriv", "--pdeathsig=KILL", "unshare", "--pid", "--kill-child", "--mount-proc")
     mirror = os.environ.get("MESHPROOF_DEBIAN_MIRROR", "").split()
     step.run([*contained, *_MMDEBSTRAP, _SUITE, str(target), *mirror], env={"PATH": search_path()})

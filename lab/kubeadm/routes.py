@@ -10,16 +10,16 @@ from lab.topology import LabRegion, LabTopology
 
 
 def vpc_routes(topology: LabTopology, region: LabRegion) -> Iterator[tuple[IPv4Network, IPv4Address]]:
-    """Destination and next hop of each route. The first node's kube-proxy serves the region's ClusterIPs."""
+    """Yield (destination, next hop) pairs. The first node's kube-proxy serves the region's ClusterIPs."""
     yield from ((node.block, node.address) for node in region.nodes)
     yield region.plan.service_cidr, region.nodes[0].address
-    for other, _, far_end in peering_ends(topology, region):
-        yield other.plan.pod_cidr, far_end.ip
-        yield other.plan.service_cidr, far_end.ip
+    for other, _, peer_address in peering_ends(topology, region):
+        yield other.plan.pod_cidr, peer_address.ip
+        yield other.plan.service_cidr, peer_address.ip
 
 
 def add_routes(topology: LabTopology) -> None:
-    """Add the routes to a fabric that is built."""
+    """Add the routes to the VPC routers; call after `fabric.build`."""
     for region in topology.regions:
         with netlink(region.router) as router:
             for destination, next_hop in vpc_routes(topology, region):

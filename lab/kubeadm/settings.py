@@ -1,4 +1,4 @@
-"""What the launcher prepares on the host for a kubeadm lab."""
+"""Settings that the launcher passes to a kubeadm lab."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from lab.runtime.paths import LabFolder
 
 
 class Until(StrEnum):
-    """How far the lab is built; the rest is left to the user."""
+    """The last installation stage to run (`--until`)."""
 
     NODES = "nodes"
     """Machines with sshd."""
@@ -19,7 +19,7 @@ class Until(StrEnum):
     """Clusters without a CNI."""
 
     WORKLOADS = "workloads"
-    """Everything."""
+    """Clusters with a CNI and the workloads."""
 
 
 @dataclass(frozen=True)
@@ -32,10 +32,10 @@ class Settings:
     until: str
 
     def write(self, folder: LabFolder) -> None:
-        """Store them in the lab's folder."""
+        """Save the settings in the lab's directory."""
         (folder.path / "kubeadm.json").write_text(json.dumps(asdict(self)))
 
     @classmethod
     def read(cls, folder: LabFolder) -> Settings:
-        """Read what `write` stored."""
+        """Load the settings from the lab's directory."""
         return cls(**json.loads((folder.path / "kubeadm.json").read_text()))

@@ -1,6 +1,6 @@
-"""What the clusters of a kubeadm lab hold: the verifier's RBAC, storage, the database and its policy, sample pods.
+"""Install RBAC, storage, the database, its NetworkPolicy and sample pods in a kubeadm lab.
 
-`python -m lab.kubeadm.workloads FOLDER`, run inside a lab that was started with `--until`, installs them.
+In a lab started with `--until`, run `python -m lab.kubeadm.workloads FOLDER`.
 """
 
 from __future__ import annotations
@@ -40,19 +40,19 @@ def install(folder: LabFolder) -> None:
 
 
 def coredns(topology: LabTopology, region: LabRegion) -> KubeObject:
-    """The ConfigMap of the other labs, with a short cache in place of the `disable` lines that CoreDNS 1.8 lacks."""
+    """Return the CoreDNS ConfigMap, with a short cache TTL instead of `disable`, which CoreDNS 1.8 lacks."""
     corefile = re.sub(r"cache 30 \{.*?\}", "cache 2", seed.corefile(topology, region), flags=re.DOTALL)
     return config_map("kube-system", "coredns", {"Corefile": corefile})
 
 
 def objects(topology: LabTopology, region: LabRegion, secrets: list[KubeObject]) -> list[KubeObject]:
-    """The region's objects, in an order in which they can be applied."""
+    """Return the region's objects in creation order."""
     plan = database_of(topology.plan)
-    home = plan.namespace(region.name)
+    db_ns = plan.namespace(region.name)
     samples = [(node, number + 1) for node in region.nodes for number in range(topology.pods_per_node)]
     return [
-        namespace(home),
-        *(service_account(each, "default") for each in (home, "default")),  # pods need not wait for the controller
+        namespace(db_ns),
+        *(service_account(each, "default") for each in (db_ns, "default")),  # pods need not wait for the controller
         *secrets,
         storage_class() | {"provisioner": "kubernetes.io/no-provisioner"},
         *_for_real_controllers(database.objects(topology, region, plan, images.PAUSE, images.STAND_IN)),

@@ -1,15 +1,10 @@
-"""What the lab's cloud does to packets beyond carrying them, as nftables rules of a VPC's router.
+"""Simulate security groups, source/destination checks, internet gateways and peering rules with nftables.
 
-Two tables, both called `vpc`. In the bridge, on the nodes' ports: the source/destination check and the security group.
-In the IP layer, on the legs to elsewhere: the internet gateway, which translates public addresses one to one, and what
-Azure's peerings let in. `lab.network.cloud_facts` reads them back, so what is changed here by hand is a fact at once.
+Each VPC router has two tables named `vpc`: the bridge table filters the instances' ports, and the ip table handles the
+gateway and the peerings. `cloud_facts` reads them back, so manual changes appear in the facts.
 
-A security group is stateful: what belongs to a connection that the instance began passes. Many kernels have no
-connection tracking in bridges, so the instances' own packets are noted in a set, turned round, and what comes in is
-looked up there.
-
-Public addresses are translated by connection tracking, although one to one needs none: newer kernels let no user
-namespace rewrite headers by rule (`ip daddr set`).
+Security groups are stateful, but many kernels lack bridge conntrack, so dynamic sets track the reply tuples of outbound
+packets. The gateway's 1:1 NAT does use conntrack: recent kernels forbid `ip daddr set` in user namespaces.
 """
 
 from __future__ import annotations
@@ -22,17 +17,17 @@ from analysis.facts import SecurityGroup, SecurityRule
 from lab.topology import AZURE, CILIUM_PORT, INTERNET, OPERATOR, VXLAN_PORT, LabRegion, LabTopology
 
 SUBNET_BRIDGE = "subnet"
-"""The router's bridge that the nodes of the region are plugged into."""
+"""The router's bridge that connects the region's nodes."""
 
 TABLE = "vpc"
 CHECKED = "checked"
-"""The set of ports whose node may only send and receive under its own address."""
+"""The set of bridge ports with the source/destination check enabled."""
 
 PUBLIC = "public"
-"""The map from instances' addresses to their public ones."""
+"""The map from private to public addresses."""
 
 TRAFFIC, FORWARDED = "allowVirtualNetworkAccess", "allowForwardedTraffic"
-"""Azure's words for what a peering lets in: the other network's packets, and those that it only passes on."""
+"""Azure's peering settings, used as rule comments."""
 
 NOT_TRANSITIVE = "peerings are not transitive"
 
@@ -40,28 +35,28 @@ ANYBODY = IPv4Network("0.0.0.0/0")
 FIRST_BUILTIN_PRIORITY = 65000
 NODE_PORTS = (30000, 32767)
 PROBE_PORTS = (20257, 20258)
-"""Where probes in the nodes' network listen, so that nodes can be compared with pods."""
+"""The ports of hostNetwork probe pods."""
 
 TCP, UDP, ICMP, IPIP = 6, 17, 1, 4
 
 _LINK_LOCAL = "169.254.0.0/16"
 _PRIVATE = "10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16"
 _LOAD_BALANCER = IPv4Network("168.63.129.16/32")
-"""From where Azure's load balancers look whether an instance is alive."""
+"""The source of Azure Load Balancer health probes."""
 
 _TCP_IDLE, _UDP_IDLE, _PING_IDLE = "1h", "3m", "30s"
 _TCP_OVER = "10s"
 
 
 def security_group(topology: LabTopology, region: LabRegion) -> SecurityGroup:
-    """The group that guards the region's nodes: what the published environments need, and from nobody else."""
+    """Return the nodes' security group, with the minimum rules that the published environments need."""
     name = f"crdb-{region.name}-nsg" if topology.cloud == AZURE else "mesh-nodes"
     rules = _azure_rules(topology) if topology.cloud == AZURE else _aws_rules(topology, region)
     return SecurityGroup(region.name, name, tuple(rules))
 
 
 def peering_name(topology: LabTopology, region: str, other: str) -> str:
-    """What a peering is called where `region` looks at it: AWS has one name for it, Azure one for each end."""
+    """Return a peering's name in `region`: AWS has one name per peering, Azure one per side."""
     if topology.cloud == AZURE:
         return f"{region}-{other}-peer"
     first, second = sorted((region, other), key=[each.name for each in topology.regions].index)
@@ -69,31 +64,31 @@ def peering_name(topology: LabTopology, region: str, other: str) -> str:
 
 
 def gateway_name(topology: LabTopology, region: str) -> str:
-    """What the region's way out is called."""
+    """Return the name of the region's internet gateway."""
     return f"crdb-{region}-internet" if topology.cloud == AZURE else f"igw-{region}"
 
 
 def tables(topology: LabTopology, region: LabRegion) -> dict[str, str]:
-    """The router's tables as `nft` reads them, by family and name."""
+    """Render the router's nftables tables, keyed by "FAMILY NAME"."""
     return {f"bridge {TABLE}": _ports(topology, region), f"ip {TABLE}": _legs(topology, region)}
 
 
 def rule_text(rule: SecurityRule) -> str:
-    """A security group's rule as `nft` reads it; its comment bears the name, and before it the priority if any."""
-    words = []
+    """Render a security group rule for nftables, with "[PRIORITY ]NAME" as its comment."""
+    matches = []
     if ANYBODY not in rule.sources:
-        words.append(f"ip saddr {_one_of(map(str, rule.sources))}")
+        matches.append(f"ip saddr {_one_of(map(str, rule.sources))}")
     if rule.icmp is not None:
         kind, code = rule.icmp
-        words += [f"icmp type {kind}", *([] if code is None else [f"icmp code {code}"])]
+        matches += [f"icmp type {kind}", *([] if code is None else [f"icmp code {code}"])]
     elif rule.ports is not None:
         first, last = rule.ports
         protocol = {TCP: "tcp", UDP: "udp"}[rule.protocol or TCP]
-        words.append(f"{protocol} dport {first if first == last else f'{first}-{last}'}")
+        matches.append(f"{protocol} dport {first if first == last else f'{first}-{last}'}")
     elif rule.protocol is not None:
-        words.append(f"ip protocol {rule.protocol}")
+        matches.append(f"ip protocol {rule.protocol}")
     name = rule.name if rule.priority is None else f"{rule.priority} {rule.name}"
-    return " ".join([*words, "counter", "accept" if rule.allow else "drop", f'comment "{name}"'])
+    return " ".join([*matches, "counter", "accept" if rule.allow else "drop", f'comment "{name}"'])
 
 
 def _ports(topology: LabTopology, region: LabRegion) -> str:
@@ -127,10 +122,10 @@ table bridge {TABLE} {{
     chain source {{
         type filter hook prerouting priority -300
         iifname @{CHECKED} iifname . ip saddr != @instances counter drop
-        iifname "node-*" jump began
+        iifname "node-*" jump track
     }}
-    chain began {{
-        udp dport {{ {VXLAN_PORT}, {CILIUM_PORT} }} return comment "no connections, as ports of tunnels differ each way"
+    chain track {{
+        udp dport {{ {VXLAN_PORT}, {CILIUM_PORT} }} return comment "tunnel replies do not reverse the ports"
         tcp flags & (fin | rst) == 0 update @connections {{ {_turned_round("tcp")} timeout {_TCP_IDLE} }}
         tcp flags & (fin | rst) != 0 update @connections {{ {_turned_round("tcp")} timeout {_TCP_OVER} }}
         ip protocol udp update @connections {{ {_turned_round("udp")} timeout {_UDP_IDLE} }}
@@ -158,7 +153,7 @@ table bridge {TABLE} {{
 def _legs(topology: LabTopology, region: LabRegion) -> str:
     public = ", ".join(f"{node.address} : {node.public_address}" for node in region.nodes)
     private = ", ".join(f"{node.public_address} : {node.address}" for node in region.nodes)
-    admissions = "\n".join(f"        {line}" for line in _admissions(topology, region))
+    peering_rules = "\n".join(f"        {line}" for line in _admissions(topology, region))
     return f"""\
 table ip {TABLE} {{
     map {PUBLIC} {{
@@ -174,35 +169,35 @@ table ip {TABLE} {{
         iifname "{INTERNET}" ip daddr {region.plan.network} counter drop
         iifname != "{INTERNET}" ip daddr {{ {_PRIVATE} }} notrack comment "not for the internet"
     }}
-    chain arrivals {{
+    chain inbound-nat {{
         type nat hook prerouting priority dstnat
         iifname "{INTERNET}" dnat to ip daddr map @private
     }}
-    chain strangers {{
+    chain inbound-unmapped {{
         type filter hook prerouting priority dstnat + 1
         iifname "{INTERNET}" ip daddr {region.public_network} counter drop
     }}
-    chain departures {{
+    chain outbound-nat {{
         type nat hook postrouting priority srcnat
         oifname "{INTERNET}" snat to ip saddr map @{PUBLIC}
     }}
-    chain unnamed {{
+    chain outbound-unmapped {{
         type filter hook postrouting priority srcnat + 1
         oifname "{INTERNET}" ip saddr {region.plan.network} counter drop
     }}
     chain peerings {{
         type filter hook forward priority 0
-{admissions}
+{peering_rules}
     }}
 }}
 """
 
 
 def _admissions(topology: LabTopology, region: LabRegion) -> Iterator[str]:
-    """What comes in by a peering stays in the network. Azure's have two switches each besides; AWS's have none."""
+    """Yield rules that block transit over peerings and implement Azure's two peering settings."""
     others = topology.neighbours(region.name)
-    ends = _one_of(f'"{other.name}"' for other in others)
-    yield f'iifname {ends} oifname != "{SUBNET_BRIDGE}" counter drop comment "{NOT_TRANSITIVE}"'
+    devices = _one_of(f'"{other.name}"' for other in others)
+    yield f'iifname {devices} oifname != "{SUBNET_BRIDGE}" counter drop comment "{NOT_TRANSITIVE}"'
     if topology.cloud != AZURE:
         return
     for other in others:
@@ -212,31 +207,31 @@ def _admissions(topology: LabTopology, region: LabRegion) -> Iterator[str]:
 
 
 def _azure_rules(topology: LabTopology) -> Iterator[SecurityRule]:
-    operator = (IPv4Network((OPERATOR, 32)),)
-    networks = tuple(region.plan.network for region in topology.regions if region.plan.network)
-    yield SecurityRule("NsgRuleSSH", True, TCP, operator, ports=(22, 22), priority=100)
-    yield SecurityRule("NsgRulek8sAPI", True, TCP, operator, ports=(6443, 6443), priority=200)
-    yield SecurityRule("NsgRuleNodePorts", True, TCP, operator, ports=NODE_PORTS, priority=300)
-    yield SecurityRule("AllowVNetInBound", True, None, networks, priority=FIRST_BUILTIN_PRIORITY, builtin=True)
+    admin = (IPv4Network((OPERATOR, 32)),)
+    vnets = tuple(region.plan.network for region in topology.regions if region.plan.network)
+    yield SecurityRule("NsgRuleSSH", True, TCP, admin, ports=(22, 22), priority=100)
+    yield SecurityRule("NsgRulek8sAPI", True, TCP, admin, ports=(6443, 6443), priority=200)
+    yield SecurityRule("NsgRuleNodePorts", True, TCP, admin, ports=NODE_PORTS, priority=300)
+    yield SecurityRule("AllowVNetInBound", True, None, vnets, priority=FIRST_BUILTIN_PRIORITY, builtin=True)
     yield SecurityRule("AllowAzureLoadBalancerInBound", True, None, (_LOAD_BALANCER,), priority=65001, builtin=True)
     yield SecurityRule("DenyAllInbound", False, None, (ANYBODY,), priority=65500, builtin=True)
 
 
 def _aws_rules(topology: LabTopology, region: LabRegion) -> Iterator[SecurityRule]:
-    operator = (IPv4Network((OPERATOR, 32)),)
-    own = (region.plan.node_cidr,)
+    admin = (IPv4Network((OPERATOR, 32)),)
+    local_nodes = (region.plan.node_cidr,)
     nodes = tuple(each.plan.node_cidr for each in topology.regions)
-    yield SecurityRule("ssh", True, TCP, operator, ports=(22, 22))
-    yield SecurityRule("kubernetes-api", True, TCP, (*operator, *nodes), ports=(6443, 6443))
-    yield SecurityRule("node-ports", True, TCP, operator, ports=NODE_PORTS)
+    yield SecurityRule("ssh", True, TCP, admin, ports=(22, 22))
+    yield SecurityRule("kubernetes-api", True, TCP, (*admin, *nodes), ports=(6443, 6443))
+    yield SecurityRule("node-ports", True, TCP, admin, ports=NODE_PORTS)
     if topology.cni is Cni.NATIVE:
-        # A security group cannot match destinations, so whoever may reach the pods may reach their nodes.
+        # A security group cannot match destinations, so allowing traffic to pods also allows it to their nodes.
         yield SecurityRule("nodes", True, None, nodes)
         yield SecurityRule("pods", True, None, tuple(each.plan.pod_cidr for each in topology.regions))
         return
-    yield SecurityRule("kubelet", True, TCP, own, ports=(10250, 10250))
-    yield SecurityRule("etcd", True, TCP, own, ports=(2379, 2380))
-    yield SecurityRule("typha", True, TCP, own, ports=(5473, 5473))
+    yield SecurityRule("kubelet", True, TCP, local_nodes, ports=(10250, 10250))
+    yield SecurityRule("etcd", True, TCP, local_nodes, ports=(2379, 2380))
+    yield SecurityRule("typha", True, TCP, local_nodes, ports=(5473, 5473))
     yield SecurityRule("bgp", True, TCP, nodes, ports=(179, 179))
     yield SecurityRule("ipip", True, IPIP, nodes)
     yield SecurityRule("vxlan", True, UDP, nodes, ports=(VXLAN_PORT, VXLAN_PORT))
@@ -247,7 +242,6 @@ def _aws_rules(topology: LabTopology, region: LabRegion) -> Iterator[SecurityRul
 
 
 def _turned_round(protocol: str) -> str:
-    """How the answer to a packet will be addressed."""
     return f"ip daddr . ip protocol . {protocol} dport . ip saddr . {protocol} sport"
 
 

@@ -1,8 +1,4 @@
-"""What the lab's cloud says of itself: the VPC routers' routes, links and rules, told in a cloud's words.
-
-Everything is read from the kernel when it is asked for, with one command for each router; what somebody has changed by
-hand since the lab came up is a fact like any other. `lab.network.fabric` and `lab.network.cloud` made it.
-"""
+"""Derive cloud network facts (VPCs, routes, peerings, security groups) from the live state of the lab's routers."""
 
 from __future__ import annotations
 
@@ -52,11 +48,11 @@ _COMMANDS = (
     f"nft -j list map ip {TABLE} {PUBLIC}",
 )
 COMMAND = ("sh", "-ec", "; ".join(_COMMANDS))
-"""What is run at a router: it writes one JSON document after the other."""
+"""Runs on a router and prints a sequence of JSON documents."""
 
 _TRANSPORT = {"tcp": TCP, "udp": UDP}
 _KINDS = {"==": (TRAFFIC,), "!=": (FORWARDED,)}
-"""What a rule for a peering speaks of, by how it compares sources with the other network's range."""
+"""The peering setting that a rule implements, by the operator of its source match."""
 
 _HOST = 32
 
@@ -65,14 +61,14 @@ Json = dict[str, Any]
 
 @dataclass(frozen=True)
 class RouterState:
-    """What a VPC router's kernel holds, as its tools tell it.
+    """The kernel state of a VPC router.
 
     Attributes:
-        addresses: its own, with their prefix lengths, by device.
-        rules: packet filter rules, in order, by family, table and chain.
-        instances: the addresses of instances, by port.
-        checked: ports whose instance may use its own address only.
-        public: the public addresses of instances.
+        addresses: connected prefixes by device.
+        rules: ordered nftables rules by (family, table, chain).
+        instances: private address by bridge port.
+        checked: bridge ports with the source/destination check enabled.
+        public: public address by private address.
     """
 
     region: str
@@ -86,12 +82,12 @@ class RouterState:
 
     @cached_property
     def subnets(self) -> tuple[IPv4Network, ...]:
-        """What the router serves."""
+        """The prefixes on the subnet bridge."""
         return self.addresses.get(SUBNET_BRIDGE, ())
 
     @cached_property
     def ranges(self) -> tuple[IPv4Network, ...]:
-        """The networks that the subnets lie in: what leads nowhere but for them."""
+        """The VPC CIDRs: blackhole routes that cover a subnet."""
         return tuple(
             destination
             for route in self.routes
@@ -102,33 +98,29 @@ class RouterState:
 
     @cached_property
     def ports(self) -> tuple[str, ...]:
-        """The devices that instances are plugged into."""
+        """The bridge ports of the instances."""
         return tuple(name for name, link in self.links.items() if link.get("master") == SUBNET_BRIDGE)
 
     @cached_property
     def peerings(self) -> tuple[str, ...]:
-        """The devices that lead to other regions; each is called like the region."""
+        """The peering devices, each named after its peer region."""
         others = {"lo", SUBNET_BRIDGE, INTERNET, *self.ports}
         return tuple(name for name in self.links if name not in others)
 
     def name_of(self, device: str) -> str:
-        """What the cloud calls the thing that a device leads to."""
+        """Return the name of the cloud resource that the device connects to."""
         return str(self.links[device].get("ifalias") or device)
 
     def carries(self, device: str) -> bool:
-        """The link is up, at both ends."""
+        """Return whether the link is up at both ends."""
         return {"UP", "LOWER_UP"} <= set(self.links.get(device, {}).get("flags", ()))
 
 
 def read_state(region: str, answer: str) -> RouterState:
-    """What `COMMAND` has written.
-
-    Raises:
-        ValueError: it is not all there, or not what the tools write.
-    """
+    """Parse the output of `COMMAND`. Raises ValueError if it is incomplete or malformed."""
     documents = list(json_documents(answer))
     if len(documents) != len(_COMMANDS):
-        raise ValueError(f"the router has answered {len(documents)} of {len(_COMMANDS)} questions")
+        raise ValueError(f"the router returned {len(documents)} of {len(_COMMANDS)} JSON documents")
     try:
         routes, links, addresses, ruleset, checked, instances, public = documents
         rules: dict[tuple[str, str, str], list[Json]] = {}
@@ -148,31 +140,26 @@ def read_state(region: str, answer: str) -> RouterState:
             rules=rules,
             instances={port: IPv4Address(address) for port, address in map(_concatenated, _elements(instances))},
             checked=frozenset(_elements(checked)),
-            public={IPv4Address(own): IPv4Address(known_as) for own, known_as in _elements(public)},
+            public={IPv4Address(private): IPv4Address(mapped) for private, mapped in _elements(public)},
         )
     except (KeyError, TypeError, AttributeError) as error:
-        raise ValueError(f"what the router's tools say cannot be understood: {error!r}") from error
+        raise ValueError(f"cannot parse the router's output: {error!r}") from error
 
 
 def networks(cloud: str, states: Sequence[RouterState]) -> Networks:
-    """What the routers tell, as a cloud would tell it.
-
-    Args:
-        cloud: whose words to use, AWS or AZURE.
-        states: of every region's router, as far as it could be read.
-    """
-    ranges = {state.region: state.ranges[0] for state in states if state.ranges}
-    groups, unreadable = [], []
+    """Convert router states to facts in the terms of `cloud` (AWS or AZURE); unsupported rules become gaps."""
+    vpc_cidrs = {state.region: state.ranges[0] for state in states if state.ranges}
+    groups, gaps = [], []
     for state in states:
         for name in _group_ports(state):
             try:
                 groups.append(SecurityGroup(state.region, name, tuple(_group_rules(state, name))))
             except (ValueError, KeyError, TypeError) as error:
-                unreadable.append(Gap(state.region, f"security group {name}", f"a rule cannot be told: {error}"))
+                gaps.append(Gap(state.region, f"security group {name}", f"unsupported rule: {error}"))
     return Networks(
         networks=tuple(network for state in states for network in _networks(state)),
         route_tables=tuple(_route_table(state) for state in states),
-        peerings=tuple(end for state in states for end in _peering_ends(cloud, state, ranges)),
+        peerings=tuple(end for state in states for end in _peering_ends(cloud, state, vpc_cidrs)),
         gateways=tuple(
             InternetGateway(state.region, state.name_of(INTERNET), state.carries(INTERNET))
             for state in states
@@ -180,23 +167,23 @@ def networks(cloud: str, states: Sequence[RouterState]) -> Networks:
         ),
         security_groups=tuple(groups),
         instances=tuple(instance for state in states for instance in _instances(state)),
-        gaps=tuple(unreadable),
+        gaps=tuple(gaps),
     )
 
 
 def _networks(state: RouterState) -> Iterator[Network]:
-    """A subnet that no network of the region holds is shown with the first one."""
-    strays = [each for each in state.subnets if not any(each.subnet_of(held) for held in state.ranges)]
+    """Yield the VPCs. A subnet outside all VPC CIDRs is listed under the first VPC."""
+    orphans = [subnet for subnet in state.subnets if not any(subnet.subnet_of(vpc) for vpc in state.ranges)]
     for cidr in state.ranges:
-        inside = (each for each in state.subnets if each.subnet_of(cidr))
-        yield Network(state.region, cidr, (*inside, *(strays if cidr == state.ranges[0] else ())))
+        inside = (subnet for subnet in state.subnets if subnet.subnet_of(cidr))
+        yield Network(state.region, cidr, (*inside, *(orphans if cidr == state.ranges[0] else ())))
 
 
 def _route_table(state: RouterState) -> RouteTable:
-    """The kernel takes the first of several routes to one destination."""
+    """Return the route table, keeping only the preferred (first) route per destination."""
     routes: dict[IPv4Network, CloudRoute] = {}
     for route in state.routes:
-        if route.get("protocol") != "kernel":  # the router's own links, of which a cloud does not speak
+        if route.get("protocol") != "kernel":  # clouds do not list connected routes
             routes.setdefault(_destination(route), _route(state, route))
     return RouteTable(state.region, f"rtb-{state.region}", state.subnets, tuple(routes.values()))
 
@@ -216,10 +203,10 @@ def _route(state: RouterState, route: Json) -> CloudRoute:
     return CloudRoute(destination, RouteTarget.INSTANCE, state.name_of(port) if port else gateway)
 
 
-def _peering_ends(cloud: str, state: RouterState, ranges: Mapping[str, IPv4Network]) -> Iterator[PeeringEnd]:
-    """A link that is shut at one end is a peering that this end has not accepted.
+def _peering_ends(cloud: str, state: RouterState, vpc_cidrs: Mapping[str, IPv4Network]) -> Iterator[PeeringEnd]:
+    """Yield the router's peerings. A link that is down on one side is a peering that this side has not accepted.
 
-    AWS shows it at both ends as pending; Azure has nothing at this end and shows the other one as waiting.
+    AWS reports both sides as pending. Azure omits that side and reports the other as Initiated.
     """
     for device in state.peerings:
         allows_traffic: bool | None = None
@@ -227,24 +214,24 @@ def _peering_ends(cloud: str, state: RouterState, ranges: Mapping[str, IPv4Netwo
         if cloud == AZURE:
             if "UP" not in state.links[device]["flags"]:
                 continue
-            word = "Connected" if state.carries(device) else "Initiated"
+            status = "Connected" if state.carries(device) else "Initiated"
             allows_traffic, allows_forwarded = _admitted(state, device)
         else:
-            word = "active" if state.carries(device) else "pending-acceptance"
+            status = "active" if state.carries(device) else "pending-acceptance"
         yield PeeringEnd(
             region=state.region,
             name=state.name_of(device),
             peer_region=device,
-            peer_network=ranges.get(device),
+            peer_network=vpc_cidrs.get(device),
             active=state.carries(device),
-            state=word,
+            state=status,
             allows_traffic=allows_traffic,
             allows_forwarded=allows_forwarded,
         )
 
 
 def _admitted(state: RouterState, device: str) -> tuple[bool, bool]:
-    """Whether the first rule that speaks of them lets the other network's packets in, and those it only passes on."""
+    """Return (allowVirtualNetworkAccess, allowForwardedTraffic), each from its first matching rule."""
     verdicts: dict[str, bool] = {}
     for rule in state.rules.get(("ip", TABLE, "peerings"), ()):
         matches = {_subject(each): each for each in _each(rule, "match")}
@@ -257,7 +244,7 @@ def _admitted(state: RouterState, device: str) -> tuple[bool, bool]:
 
 
 def _instances(state: RouterState) -> Iterator[Instance]:
-    guarded = _group_ports(state)
+    group_ports = _group_ports(state)
     for port in state.ports:
         if port in state.instances:
             yield Instance(
@@ -266,31 +253,31 @@ def _instances(state: RouterState) -> Iterator[Instance]:
                 address=state.instances[port],
                 public_address=state.public.get(state.instances[port]),
                 ip_forwarding=port not in state.checked,
-                groups=tuple(name for name, ports in guarded.items() if port in ports),
+                groups=tuple(name for name, ports in group_ports.items() if port in ports),
             )
 
 
 def _group_ports(state: RouterState) -> dict[str, frozenset[str]]:
-    """The ports that each security group guards."""
-    found: dict[str, frozenset[str]] = {}
+    """Return the bridge ports that each security group is attached to."""
+    attachments: dict[str, frozenset[str]] = {}
     for rule in state.rules.get(("bridge", TABLE, "destination"), ()):
         for jump in _each(rule, "jump"):
             ports = (_values(each["right"]) for each in _each(rule, "match") if _subject(each) == ("meta", "oifname"))
-            found[jump["target"]] = frozenset(next(ports, state.ports))
-    return found
+            attachments[jump["target"]] = frozenset(next(ports, state.ports))
+    return attachments
 
 
 def _group_rules(state: RouterState, group: str) -> Iterator[SecurityRule]:
     for rule in state.rules.get(("bridge", TABLE, group), ()):
-        if "comment" in rule or list(_each(rule, "match")):  # else it is the end: what no rule lets in is kept out
+        if "comment" in rule or list(_each(rule, "match")):  # skip the implicit final drop
             yield from _security_rules(rule)
 
 
 def _security_rules(rule: Json) -> Iterator[SecurityRule]:
-    """A rule of the packet filter as rules of a security group: several, where it has a set of ports or protocols.
+    """Convert an nftables rule to security group rules, one per protocol and port range.
 
     Raises:
-        ValueError: it looks at something that security groups do not look at.
+        ValueError: the rule has a match that security groups cannot express.
     """
     sources: tuple[IPv4Network, ...] = (ANYBODY,)
     protocols: list[int | None] = [None]
@@ -300,7 +287,7 @@ def _security_rules(rule: Json) -> Iterator[SecurityRule]:
     for match in _each(rule, "match"):
         values = _values(match["right"])
         if match["op"] != "==":
-            raise ValueError(f"rule {rule['handle']} matches by {match['op']!r}")
+            raise ValueError(f"rule {rule['handle']} uses operator {match['op']!r}")
         protocol, field = _subject(match)
         if (protocol, field) == ("ip", "saddr"):
             sources = tuple(network for value in values for network in _address_ranges(value))
@@ -314,15 +301,15 @@ def _security_rules(rule: Json) -> Iterator[SecurityRule]:
         elif (protocol, field) == ("icmp", "code"):
             protocols, icmp_codes = [ICMP], [int(value) for value in values]
         else:
-            raise ValueError(f"rule {rule['handle']} looks at {protocol} {field}")
+            raise ValueError(f"rule {rule['handle']} matches on {protocol} {field}")
     priority, name = _priority_and_name(rule.get("comment", f"rule-{rule['handle']}"))
-    for number, span, icmp_type, icmp_code in product(protocols, ports, icmp_types, icmp_codes):
+    for number, port_range, icmp_type, icmp_code in product(protocols, ports, icmp_types, icmp_codes):
         yield SecurityRule(
             name=name,
             allow=any("accept" in each for each in rule["expr"]),
             protocol=number,
             sources=sources,
-            ports=span,
+            ports=port_range,
             icmp=None if icmp_type is None else (icmp_type, icmp_code),
             priority=priority,
             builtin=priority is not None and priority >= FIRST_BUILTIN_PRIORITY,
@@ -335,12 +322,11 @@ def _priority_and_name(comment: str) -> tuple[int | None, str]:
 
 
 def _each(rule: Json, kind: str) -> Iterator[Json]:
-    """The statements of that kind in a rule."""
     return (statement[kind] for statement in rule["expr"] if kind in statement)
 
 
 def _subject(match: Json) -> tuple[str, str]:
-    """What a match looks at: a protocol and its field, or "meta" and a key."""
+    """Return the left side of a match as (protocol, field) or ("meta", key)."""
     left = match["left"]
     if "payload" in left:
         return left["payload"].get("protocol", "raw"), left["payload"].get("field", "")
@@ -350,7 +336,6 @@ def _subject(match: Json) -> tuple[str, str]:
 
 
 def _values(right: Any) -> list[Any]:
-    """The values that a match compares with."""
     return list(right["set"]) if isinstance(right, dict) and "set" in right else [right]
 
 
@@ -373,9 +358,9 @@ def _destination(route: Json) -> IPv4Network:
 
 
 def _elements(listing: Json) -> list[Any]:
-    """The elements of the one set or map that `nft list` has shown."""
-    found = next(item[kind] for item in listing["nftables"] for kind in ("set", "map") if kind in item)
-    return list(found.get("elem", ()))
+    """Return the elements of the single set or map in `nft list` output."""
+    collection = next(item[kind] for item in listing["nftables"] for kind in ("set", "map") if kind in item)
+    return list(collection.get("elem", ()))
 
 
 def _concatenated(element: Json) -> tuple[str, str]:

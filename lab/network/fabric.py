@@ -1,10 +1,7 @@
-"""The links and routes under the clusters: VPC routers, peerings, node links, internet gateways.
+"""Build the lab's underlay over netlink: VPC routers, peerings, node links and internet gateways.
 
-They are made over netlink, with pyroute2. A VPC is one namespace: a bridge that the nodes are plugged into, and the
-router's own legs to the peered VPCs and to the internet. What its rules let through says `lab.network.cloud`.
-
-Devices are named after what is at their other end, so that a router's `ip link` reads as a map; the alias of a device
-is the name that the cloud would give what it leads to: instance, peering or gateway.
+A VPC is a network namespace with a bridge for its nodes, and veth links to its peers and the internet. A device is
+named after its remote end, and its alias is the cloud's name for that instance, peering or gateway.
 """
 
 from __future__ import annotations
@@ -28,22 +25,21 @@ from lab.topology import EGRESS, INTERNET, OPERATOR, STRANGER, UNDERLAY_MTU, Lab
 NODE_INTERFACE = "eth0"
 
 PEERING_RATE = "300mbit"
-"""Regions are joined by lines of a limited rate. Without one, veth would carry plain packets at the speed of memory and
-encapsulated ones at the speed of the processor, and the share of throughput that pods get would say nothing."""
+"""Without a rate limit, pod throughput relative to node throughput would measure only CPU speed."""
 
 _SIDE_BY_SIDE = 4
 _GATEWAY_LINKS = int(IPv4Address("169.254.200.0"))
 
 _SYSCTLS = {
     "net/ipv4/ip_forward": "1",
-    # The lab is judged by its routes; the strict reverse path filter would hide a wrong one behind a drop.
+    # Strict reverse path filtering would turn a wrong route into an unexplained drop.
     "net/ipv4/conf/all/rp_filter": "0",
     "net/ipv4/conf/default/rp_filter": "0",
     "net/ipv4/conf/all/send_redirects": "0",
     "net/ipv4/conf/default/send_redirects": "0",
-    # Routers answer every packet whose time to live is over, so that many paths can be traced at once.
+    # Concurrent traceroutes need every ICMP Time Exceeded.
     "net/ipv4/icmp_ratelimit": "0",
-    # IPv4 only: no router solicitations and duplicate address detection on hundreds of links.
+    # Avoid router solicitations and duplicate address detection on hundreds of links.
     "net/ipv6/conf/all/disable_ipv6": "1",
     "net/ipv6/conf/default/disable_ipv6": "1",
 }
@@ -52,7 +48,7 @@ _PING_GROUPS = "net/ipv4/ping_group_range"
 
 @dataclass(frozen=True)
 class GatewayLink:
-    """The link between a VPC router and the internet, a /30 of its own."""
+    """The /30 link between a VPC router and the internet."""
 
     region: str
     router_address: IPv4Interface
@@ -60,7 +56,7 @@ class GatewayLink:
 
 
 def gateway_links(topology: LabTopology) -> tuple[GatewayLink, ...]:
-    """One internet gateway per region."""
+    """Return the internet gateway link of each region."""
     return tuple(
         GatewayLink(
             region.name,
@@ -72,7 +68,7 @@ def gateway_links(topology: LabTopology) -> tuple[GatewayLink, ...]:
 
 
 def namespaces(topology: LabTopology) -> tuple[str, ...]:
-    """Every namespace of the fabric: routers, nodes, the internet."""
+    """Return the network namespaces of the routers, the nodes and the internet."""
     return (
         *(region.router for region in topology.regions),
         *(node.netns for node in topology.nodes),
@@ -81,11 +77,11 @@ def namespaces(topology: LabTopology) -> tuple[str, ...]:
 
 
 def build(topology: LabTopology) -> None:
-    """Make the whole fabric in the calling process's `/run/netns`.
+    """Create the fabric's namespaces in /run/netns and configure them.
 
     Raises:
-        KernelError: a command failed.
-        OSError: a namespace could not be made.
+        KernelError: a netlink request or command failed.
+        OSError: a namespace could not be created.
     """
     write_node_files(topology)
     for name in namespaces(topology):
@@ -110,30 +106,26 @@ def build(topology: LabTopology) -> None:
 
 @contextmanager
 def netlink(namespace: str) -> Iterator[Any]:
-    """A `pyroute2.IPRoute`, with the calling thread in that network namespace.
-
-    Raises:
-        KernelError: the kernel refused a request.
-    """
-    from pyroute2 import IPRoute, NetlinkError  # here, so that only the process that builds pays for the import
+    """Enter a network namespace and yield a `pyroute2.IPRoute`. Raises KernelError if a request fails."""
+    from pyroute2 import IPRoute, NetlinkError  # lazy: slow to import, and only one process needs it
 
     with netns.inside(namespace), IPRoute(groups=0) as ip:
         try:
             yield ip
         except NetlinkError as error:
-            raise kernel.KernelError(f"in {namespace}: a link, address or route was refused: {error}") from error
+            raise kernel.KernelError(f"in {namespace}: netlink request failed: {error}") from error
 
 
 def peering_ends(topology: LabTopology, region: LabRegion) -> Iterator[tuple[LabRegion, IPv4Interface, IPv4Interface]]:
-    """For each peering of the region: the other region, this router's address and the other router's."""
+    """Yield (peer region, local address, peer address) for each of the region's peerings."""
     for peering, other in zip(topology.peerings_of(region.name), topology.neighbours(region.name), strict=True):
         ends = (peering.a_address, peering.b_address)
-        near, far = ends if region.name == peering.a else reversed(ends)
-        yield other, near, far
+        local, remote = ends if region.name == peering.a else reversed(ends)
+        yield other, local, remote
 
 
 def _links(topology: LabTopology, region: LabRegion) -> None:
-    """The router's bridge, and every veth pair that the router is the first end of."""
+    """Create the router's bridge and veth pairs; side `a` creates a peering's pair."""
     pairs = (
         *((node.alias, NODE_INTERFACE, node.netns) for node in region.nodes),
         *((each.b, each.a, topology.region(each.b).router) for each in topology.peerings if each.a == region.name),
@@ -148,7 +140,7 @@ def _links(topology: LabTopology, region: LabRegion) -> None:
 
 
 def _router(topology: LabTopology, region: LabRegion) -> None:
-    """Bridge and legs up; routes to the peered networks and to the internet; the rest of the VPC leads nowhere."""
+    """Configure the router's interfaces and routes, and blackhole the unused part of the VPC CIDR."""
     gateway = gateway_links(topology)[region.index]
     with netlink(region.router) as ip:
         _configure(ip, SUBNET_BRIDGE, IPv4Interface((region.gateway, region.plan.node_cidr.prefixlen)))
@@ -158,14 +150,14 @@ def _router(topology: LabTopology, region: LabRegion) -> None:
         _configure(ip, INTERNET, gateway.router_address, ifalias=cloud.gateway_name(topology, region.name))
         _route(ip, gateway=str(gateway.internet_address.ip))
         _route(ip, dst=str(region.plan.network), type="blackhole")
-        for other, near, far in peering_ends(topology, region):
-            _configure(ip, other.name, near, ifalias=cloud.peering_name(topology, region.name, other.name))
-            _route(ip, dst=str(other.plan.network), gateway=str(far.ip))
+        for other, local, remote in peering_ends(topology, region):
+            _configure(ip, other.name, local, ifalias=cloud.peering_name(topology, region.name, other.name))
+            _route(ip, dst=str(other.plan.network), gateway=str(remote.ip))
 
 
 def _internet(topology: LabTopology) -> None:
-    """Hosts with addresses of their own, and routes to the instances' public ones; nobody out there knows others."""
-    source = {"prefsrc": str(OPERATOR)} if topology.real_nodes else {}  # ssh and kubectl do not choose one
+    """Configure the external hosts, with routes to the instances' public addresses only."""
+    source = {"prefsrc": str(OPERATOR)} if topology.real_nodes else {}  # ssh and kubectl do not bind a source
     with netlink(INTERNET) as ip:
         for address in (EGRESS.address, OPERATOR, STRANGER):
             _configure(ip, "lo", IPv4Interface(address))
@@ -181,7 +173,7 @@ def _configure(ip: Any, device: str, address: IPv4Interface, **attributes: str) 
 
 
 def _route(ip: Any, **attributes: str) -> None:
-    ip.route("add", proto="boot", **attributes)  # the protocol of `ip route add`, by which faults restore routes
+    ip.route("add", proto="boot", **attributes)  # match `ip route add`, which faults use to restore routes
 
 
 def _write_sysctl(key: str, value: str) -> None:
@@ -189,12 +181,12 @@ def _write_sysctl(key: str, value: str) -> None:
     try:
         file.write_text(value)
     except FileNotFoundError:
-        if not key.startswith("net/ipv6/"):  # a kernel without IPv6 has nothing to switch off
+        if not key.startswith("net/ipv6/"):  # the kernel may lack IPv6
             raise
 
 
 def _allow_ping_to_all() -> None:
-    """Ping needs no privileges then, as container runtimes have it."""
+    """Allow unprivileged ICMP echo sockets, as container runtimes do."""
     try:
         _write_sysctl(_PING_GROUPS, "0 2147483647")
     except OSError:  # EINVAL: the lab's user namespace has a single group, 0

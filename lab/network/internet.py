@@ -1,4 +1,4 @@
-"""The host outside every region: answers each TCP connection with the source address that it sees, on one line."""
+"""The lab's egress target: a TCP server outside all regions that replies with the client's source address."""
 
 from __future__ import annotations
 
@@ -12,32 +12,32 @@ _DRAIN_TIMEOUT_S = 2.0
 
 
 class WhatIsMyAddress(socketserver.BaseRequestHandler):
-    """Says who has called, and hangs up."""
+    """Replies with the client's address on one line."""
 
     request: socket.socket
 
     def handle(self) -> None:
-        """Answer at once: the question does not matter."""
+        """Reply without waiting for a request."""
         self.request.sendall(f"{self.client_address[0]}\n".encode())
         self.request.shutdown(socket.SHUT_WR)
-        # A close with unread data would send a reset, and that may overtake the answer.
+        # Closing with unread data would send a RST, which can discard the reply.
         self.request.settimeout(_DRAIN_TIMEOUT_S)
         while self.request.recv(4096):
             pass
 
 
 class Server(socketserver.ThreadingTCPServer):
-    """A thread for each caller."""
+    """A TCP server with one thread per connection."""
 
     allow_reuse_address = True
     daemon_threads = True
 
     def handle_error(self, request: object, client_address: object) -> None:
-        """A caller that went away is no news."""
+        """Ignore client disconnects and timeouts."""
 
 
 def serve() -> None:
-    """Answer in the `internet` namespace until the end of the lab."""
+    """Serve in the `internet` namespace until the lab stops."""
     with netns.inside(INTERNET):
         server = Server((str(EGRESS.address), EGRESS.port), WhatIsMyAddress)
     server.serve_forever()

@@ -1,8 +1,6 @@
-"""A resolver outside every region, for names outside every cluster: it knows one, and says NXDOMAIN of all others.
+"""The upstream DNS resolver in the lab nodes' /etc/resolv.conf.
 
-    python -m lab.network.resolver NAME
-
-The nodes of a lab have it in their /etc/resolv.conf, as a cloud's have their cloud's.
+`python -m lab.network.resolver NAME` resolves NAME to the egress target and returns NXDOMAIN for all other names.
 """
 
 from __future__ import annotations
@@ -19,7 +17,7 @@ RESOLV_CONF = f"nameserver {ADDRESS}\n"
 
 
 def serve(name: str) -> None:
-    """Become dnsmasq in the namespace `internet`; the name leads to the host that pods knock at."""
+    """Exec dnsmasq in the `internet` namespace."""
     kernel.ip(INTERNET, [f"address replace {ADDRESS}/32 dev lo"])
     options = {
         "conf-file": os.devnull,
@@ -32,7 +30,7 @@ def serve(name: str) -> None:
     flags = ("no-daemon", "no-resolv", "no-hosts", "bind-interfaces")
     argv = ["dnsmasq", *(f"--{key}={value}" for key, value in options.items()), *(f"--{flag}" for flag in flags)]
     program, *arguments = netns.command(INTERNET, argv)
-    os.execvp(program, [program, *arguments])  # noqa: S606 - a list of arguments, and no shell
+    os.execvp(program, [program, *arguments])  # noqa: S606 - no shell needed
 
 
 if __name__ == "__main__":

@@ -1,8 +1,7 @@
-"""The nodes' SSH servers: port 22 of every node, in one process.
+"""Serve SSH on port 22 of every simulated node, from one process.
 
-A lab's user namespace maps a single user, which OpenSSH's privilege separation cannot live with; asyncssh can. The
-host key is the lab's and is never written; known_hosts holds its public half, so that clients need not trust blindly.
-Any user name is accepted, as images differ in theirs ("ubuntu", "ec2-user"), and all of them are root of the lab.
+Uses asyncssh because OpenSSH's privilege separation fails in a user namespace with a single UID. The private host key
+stays in memory. Any user name ("ubuntu", "ec2-user") is accepted and maps to the lab's root.
 """
 
 from __future__ import annotations
@@ -34,11 +33,7 @@ _BACKLOG = 16
 
 
 def write_client_files(folder: Path, topology: LabTopology, host_key: asyncssh.SSHKey) -> asyncssh.SSHKey:
-    """Make a client key, and write what a client needs: `id_ed25519` (0600) and `known_hosts`.
-
-    Returns:
-        the client key, to be authorised.
-    """
+    """Generate and return a client key, and write `id_ed25519` (mode 0600) and `known_hosts`."""
     folder.mkdir(mode=0o700, exist_ok=True)
     client_key = asyncssh.generate_private_key(KEY_TYPE, comment=topology.name)
     key_file = folder / CLIENT_KEY
@@ -52,7 +47,7 @@ def write_client_files(folder: Path, topology: LabTopology, host_key: asyncssh.S
 
 
 async def serve(folder: LabFolder) -> None:
-    """Answer on every node until the end of the lab."""
+    """Serve until the lab stops."""
     topology = topology_from_spec(json.loads(folder.spec.read_text()))
     host_key = asyncssh.generate_private_key(KEY_TYPE)
     client_key = write_client_files(folder.ssh, topology, host_key)
@@ -78,7 +73,7 @@ def _listen(node: LabNode) -> socket.socket:
 
 
 async def _run(node: LabNode, session: asyncssh.SSHServerProcess[bytes]) -> None:
-    """Run the session's command, or a shell, on the node; its exit code is the session's."""
+    """Run the session's command, or a login shell, on the node and report its exit status."""
     argv = ["sh", "-c", session.command] if session.command else ["sh", "-l"]
     environment = {"PATH": os.environ["PATH"], "HOME": "/root", "USER": "root"}
     terminal = session.term_type
@@ -113,31 +108,31 @@ async def _run_on_pipes(
 async def _run_on_terminal(
     node: LabNode, argv: list[str], environment: dict[str, str], session: asyncssh.SSHServerProcess[bytes]
 ) -> int:
-    ours, theirs = pty.openpty()
+    pty_fd, tty_fd = pty.openpty()
     try:
         child = await asyncio.create_subprocess_exec(
             *("setsid", "--ctty", "--wait", *command_at(node.netns, argv)),
-            stdin=theirs,
-            stdout=theirs,
-            stderr=theirs,
+            stdin=tty_fd,
+            stdout=tty_fd,
+            stderr=tty_fd,
             env=environment,
         )
     finally:
-        os.close(theirs)
-    await session.redirect(stdin=os.fdopen(os.dup(ours), "wb", 0), stdout=os.fdopen(ours, "rb", 0))
+        os.close(tty_fd)
+    await session.redirect(stdin=os.fdopen(os.dup(pty_fd), "wb", 0), stdout=os.fdopen(pty_fd, "rb", 0))
     return await _until_over(child, session)
 
 
 async def _until_over(child: asyncio.subprocess.Process, session: asyncssh.SSHServerProcess[bytes]) -> int:
-    """Wait for the command's end; a client that hangs up takes its command with it."""
-    over = asyncio.ensure_future(child.wait())
-    hung_up = asyncio.ensure_future(session.wait_closed())
-    await asyncio.wait((over, hung_up), return_when=asyncio.FIRST_COMPLETED)
-    hung_up.cancel()
-    if not over.done():
+    """Return the command's exit code, killing it if the client disconnects first."""
+    exited = asyncio.ensure_future(child.wait())
+    disconnected = asyncio.ensure_future(session.wait_closed())
+    await asyncio.wait((exited, disconnected), return_when=asyncio.FIRST_COMPLETED)
+    disconnected.cancel()
+    if not exited.done():
         with contextlib.suppress(ProcessLookupError):
             os.killpg(child.pid, signal.SIGKILL)
-    return await over
+    return await exited
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""What the agents process is told at its start: the lab's shape, and how to reach each cluster's API server."""
+"""Configuration of the lab's agents process: the topology and each cluster's API endpoint and credentials."""
 
 from __future__ import annotations
 
@@ -14,37 +14,30 @@ from lab.runtime.waiting import wait_until
 from lab.topology import LabTopology, topology_from_spec
 
 FABRIC_READY = INSIDE / "fabric.ready"
-"""The file whose appearance says that the nodes' namespaces and links are there; another process leaves it."""
+"""A marker file, created once the nodes' namespaces and links exist."""
 
 FIRST_KUBELET_PORT = 10250
-"""The k-th node of the lab serves on 127.0.0.1, this port plus k."""
+"""The kubelet of the k-th node listens on 127.0.0.1 at this port plus k."""
 
 
 async def fabric_ready() -> None:
-    """Return once the nodes' namespaces and links are there.
+    """Wait until the nodes' namespaces and links exist. Raises TimeoutError."""
 
-    Raises:
-        TimeoutError: they are not made.
-    """
-
-    async def made() -> bool:
+    async def marker_exists() -> bool:
         return FABRIC_READY.exists()
 
-    await wait_until(made, "the nodes' networks")
+    await wait_until(marker_exists, "the nodes' networks")
 
 
 @dataclass(frozen=True)
 class ClusterAccess:
-    """How the agents reach one cluster.
+    """The API endpoint and credentials of one cluster.
 
     Attributes:
-        region: which one.
-        server: URL of the API server, "https://127.0.0.1:6443".
-        ca: PEM file with the cluster's authority, for the server's certificate and for the server's own when it calls
-            a kubelet.
-        tokens: JSON file, a list of {"token", "user", "groups"}; each agent takes its own identity's.
-        kubelet_certificate: PEM file that the cluster's kubelets serve with.
-        kubelet_key: its key.
+        server: the URL inside the lab, such as "https://127.0.0.1:6443".
+        ca: PEM file that verifies the API server's serving and kubelet client certificates.
+        tokens: JSON file with a list of {"token", "user", "groups"}.
+        kubelet_certificate: the kubelets' serving certificate (PEM).
     """
 
     region: str
@@ -55,7 +48,7 @@ class ClusterAccess:
     kubelet_key: Path
 
     def token(self, identity: Identity) -> str:
-        """The bearer token of that identity. Raises KeyError when the file has none."""
+        """Return the identity's bearer token. Raises KeyError if it has none."""
         for entry in json.loads(self.tokens.read_text()):
             if entry["user"] == identity.user:
                 return str(entry["token"])
@@ -64,29 +57,24 @@ class ClusterAccess:
 
 @dataclass(frozen=True)
 class AgentsConfig:
-    """The agents' configuration, written by the container as JSON (mode 0600).
-
-    Attributes:
-        topology: the lab, by the numbers that it is computed from.
-        clusters: one for each region, in the topology's order.
-    """
+    """The content of agents.json; `clusters` is in region order."""
 
     topology: LabTopology
     clusters: tuple[ClusterAccess, ...]
 
     def cluster(self, region: str) -> ClusterAccess:
-        """The access to that region's cluster. Raises KeyError when there is none."""
+        """Return the region's endpoint and credentials. Raises KeyError if it is unknown."""
         for cluster in self.clusters:
             if cluster.region == region:
                 return cluster
         raise KeyError(region)
 
     def kubelet_port(self, node: str) -> int:
-        """The port of that node's kubelet."""
-        return FIRST_KUBELET_PORT + [known.name for known in self.topology.nodes].index(node)
+        """Return the port of the node's kubelet."""
+        return FIRST_KUBELET_PORT + [lab_node.name for lab_node in self.topology.nodes].index(node)
 
     def to_json(self) -> dict[str, Any]:
-        """The configuration as JSON data."""
+        """Return the configuration as JSON data."""
         return {
             "topology": self.topology.to_spec(),
             "clusters": [
@@ -104,7 +92,7 @@ class AgentsConfig:
 
     @classmethod
     def from_json(cls, data: Mapping[str, Any]) -> AgentsConfig:
-        """Reads what `to_json` wrote."""
+        """Parse the output of `to_json`."""
         return cls(
             topology=topology_from_spec(data["topology"]),
             clusters=tuple(
@@ -122,5 +110,5 @@ class AgentsConfig:
 
 
 def host_tree(node: str) -> Path:
-    """The folder that plays a node's file system for hostPath volumes: /var/run/calico of the node lies below it."""
+    """Return the directory that serves as the node's root for hostPath volumes."""
     return INSIDE / "nodes" / node

@@ -1,4 +1,4 @@
-"""The cgroups of a lab with real nodes: the one thing that the kernel does not remove with its namespaces."""
+"""Create and remove the cgroups of a kubeadm lab, which the kernel does not clean up with its namespaces."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ done
 
 
 def parents(membership: str, root: Path = ROOT) -> list[Path]:
-    """Where a lab's cgroups go, one directory for each hierarchy.
+    """Return the parent directory for a lab's cgroup in each hierarchy.
 
     With v1 that is the caller's own cgroup, whose limits then apply. With v2 it is the root, since a cgroup that has
     processes cannot delegate controllers.
@@ -39,14 +39,14 @@ def parents(membership: str, root: Path = ROOT) -> list[Path]:
         LabUnavailableError: a controller that the kubelet needs is not available.
     """
     if (root / "cgroup.controllers").exists():
-        found, available = [root], set((root / "cgroup.subtree_control").read_text().split())
+        directories, available = [root], set((root / "cgroup.subtree_control").read_text().split())
     else:
-        found, available = [], set()
-        for _, controllers, own in (line.split(":", 2) for line in membership.splitlines()):
+        directories, available = [], set()
+        for _, controllers, current in (line.split(":", 2) for line in membership.splitlines()):
             mount = root / controllers.removeprefix("name=")
             if controllers and mount.is_dir():
                 # A container without a cgroup namespace has only its own subtree mounted.
-                found.append(mount / own[1:] if (mount / own[1:]).is_dir() else mount)
+                directories.append(mount / current[1:] if (mount / current[1:]).is_dir() else mount)
                 available.update(controllers.split(","))
     if missing := sorted(_KUBELET_NEEDS - available):
         raise LabUnavailableError(
@@ -54,7 +54,7 @@ def parents(membership: str, root: Path = ROOT) -> list[Path]:
             remedy=f"with cgroup v2: echo +{' +'.join(missing)} > {root}/cgroup.subtree_control "
             "(in Docker: --privileged --cgroupns=host)",
         )
-    return found
+    return directories
 
 
 def check_inotify_limit(nodes: int) -> None:
@@ -100,7 +100,7 @@ def create(nodes: int) -> tuple[list[Path], int]:
 
 
 def remove(groups: Iterable[Path]) -> None:
-    """Remove the cgroups and their descendants, as far as they have no processes."""
+    """Remove the cgroups and their descendants, skipping those that still have processes."""
     for group in groups:
         for directory, _, _ in os.walk(group, topdown=False):
             with contextlib.suppress(OSError):
@@ -112,7 +112,7 @@ def _create(group: Path, weight: int) -> None:
     settings = {"cpu.shares": str(1024 * weight), "cpu.weight": str(100 * weight)}
     if (group / "cgroup.controllers").exists():
         controllers = (group / "cgroup.controllers").read_text().split()
-        settings["cgroup.subtree_control"] = " ".join(f"+{each}" for each in controllers)
+        settings["cgroup.subtree_control"] = " ".join(f"+{controller}" for controller in controllers)
     elif (group / "cpuset.cpus").exists():  # a new v1 cpuset is empty
         settings |= {name: (group.parent / name).read_text() for name in ("cpuset.cpus", "cpuset.mems")}
         settings["cgroup.clone_children"] = "1"
@@ -122,7 +122,7 @@ def _create(group: Path, weight: int) -> None:
 
 
 def _abandoned(group: Path) -> bool:
-    """Whether it is what remains of a lab that was killed together with its reaper."""
+    """Return whether the cgroup was left by a lab that was killed together with its reaper."""
     try:
         old = time.time() - group.stat().st_mtime > _STARTING_S
         return old and not any(file.read_text() for file in group.rglob("cgroup.procs"))

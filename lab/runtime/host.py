@@ -1,4 +1,4 @@
-"""What this machine lets a lab do: which tools are there, and which namespaces it may make."""
+"""Detect the host's namespace support and locate the programs that the lab needs."""
 
 from __future__ import annotations
 
@@ -22,10 +22,8 @@ from provision.lab_options import (
 
 USER_NAMESPACE_OPTION = "--user"
 
-_NO_COREDNS = f"name another, or none: without {COREDNS_VARIABLE}, and CoreDNS on the PATH, another server plays it"
-_NO_COCKROACH = (
-    f"name another, or none: without {COCKROACH_VARIABLE}, and cockroach on the PATH, PostgreSQL with Patroni plays it"
-)
+_NO_COREDNS = f"correct the path; without {COREDNS_VARIABLE} or coredns on PATH, the lab uses PowerDNS Recursor"
+_NO_COCKROACH = f"correct the path; without {COCKROACH_VARIABLE} or cockroach on PATH, the lab uses PostgreSQL"
 _TIMEOUT_S = 30.0
 _SYSTEM_FOLDERS = ("/usr/local/sbin", "/usr/sbin", "/sbin")
 _TOOLS = {
@@ -39,35 +37,34 @@ _TOOLS = {
     "pdns_recursor": "pdns-recursor",
 }
 _DEBIANS_POSTGRESQL = Path("/usr/lib/postgresql")
-"""Has a folder for each version; none of them is on the path."""
+"""Has one directory per major version, none of them on $PATH."""
 _OWN_WORDS = re.compile(r"(?P<name>[A-Za-z]+(?: Recursor)?)\)?(?: [Vv]ersion:?)? (?P<version>\d+(?:\.\d+)+)")
-"""Some begin with the time of day."""
+"""Not anchored: some programs print a timestamp first."""
 _USER_NAMESPACE = (USER_NAMESPACE_OPTION, "--map-root-user")
 _IDENTITIES = f"0 0 1\n1 {1 << 31} {(1 << 31) - 1}\n"
-"""Who is who in a lab of root's, as uid_map has it: its root is the host's, who owns the files that the lab is made of.
-All others are in the upper half of the host's ids, where nobody is."""
+"""uid_map when run as root: root maps to itself to access the lab's files, all others to unused host IDs."""
 _NAMESPACES = ("--net", "--mount", "--pid", "--fork", "--kill-child", "--propagation", "private")
 
 
 class LabUnavailableError(ProvisionError):
-    """This machine cannot run labs; the text says what would have to change."""
+    """This host cannot run the lab."""
 
 
 @cache
 def isolation(*, privileged: bool = False) -> tuple[str, ...]:
-    """The options for `unshare` that give a lab its namespaces here, found by trying them.
+    """Return the `unshare` options that work on this host.
 
     Args:
-        privileged: do without a user namespace, as containerd must.
+        privileged: do not use a user namespace; containerd requires this.
 
     Raises:
-        LabUnavailableError: the machine allows neither user namespaces nor, for want of root, namespaces without one.
+        LabUnavailableError: a required program is missing, or namespaces cannot be created.
     """
     if sys.platform != "linux":
         raise LabUnavailableError(
             "the lab needs Linux network namespaces",
-            observed=f"this is {sys.platform}",
-            remedy="run it in a Linux virtual machine, or point --env at clusters of your own",
+            observed=f"platform {sys.platform}",
+            remedy="use a Linux virtual machine, or attach to existing clusters with --env",
         )
     missing = {tool: package for tool, package in _TOOLS.items() if not shutil.which(tool, path=search_path())}
     if missing:
@@ -75,17 +72,17 @@ def isolation(*, privileged: bool = False) -> tuple[str, ...]:
             f"the lab needs tools that are not installed: {', '.join(missing)}",
             remedy=f"make setup, or sudo apt-get install {' '.join(sorted(set(missing.values())))}",
         )
-    refused = "not root" if privileged else _refusal(_USER_NAMESPACE)
-    if refused is None:
+    error = "not root" if privileged else _refusal(_USER_NAMESPACE)
+    if error is None:
         return (*_USER_NAMESPACE, *_NAMESPACES)
     if os.geteuid() == 0:
-        refused = _refusal(())
-        if refused is None:
+        error = _refusal(())
+        if error is None:
             return _NAMESPACES
     raise LabUnavailableError(
-        "this machine does not let the lab make its network namespaces",
-        observed=refused,
-        cause="a container without the right to, AppArmor (Ubuntu 24.04: kernel.apparmor_restrict_unprivileged_userns) "
+        "cannot create network namespaces on this host",
+        observed=error,
+        cause="an unprivileged container, AppArmor (Ubuntu 24.04: kernel.apparmor_restrict_unprivileged_userns) "
         "or a sysctl (user.max_user_namespaces, kernel.unprivileged_userns_clone)",
         remedy="allow user namespaces, or run as root (in Docker: --privileged)",
     )
@@ -93,165 +90,129 @@ def isolation(*, privileged: bool = False) -> tuple[str, ...]:
 
 @contextlib.contextmanager
 def isolated(options: tuple[str, ...]) -> Iterator[tuple[list[str], tuple[int, ...]]]:
-    """The command that runs another one in a lab's namespaces, and the descriptors that it has to inherit.
+    """Yield the command prefix for the options from `isolation`, and the descriptors that it must inherit.
 
-    Only root may give a user namespace more users than himself. With everybody else, and with the root of a container
-    that has not all of the host's ids, all of the lab's processes are whoever starts it.
-
-    Args:
-        options: as `isolation` found them.
+    Only root with the host's full ID range can map several UIDs. Otherwise all lab processes run as the caller.
     """
-    users = None
+    userns = None
     if USER_NAMESPACE_OPTION in options and os.geteuid() == 0:
         with contextlib.suppress(PermissionError):
-            users = _namespace_with_users()
-    if users is None:
+            userns = _namespace_with_users()
+    if userns is None:
         yield ["unshare", *options], ()
         return
     try:
-        yield ["nsenter", f"--user=/proc/self/fd/{users}", "--", "unshare", *_NAMESPACES], (users,)
+        yield ["nsenter", f"--user=/proc/self/fd/{userns}", "--", "unshare", *_NAMESPACES], (userns,)
     finally:
-        os.close(users)
+        os.close(userns)
 
 
 @cache
 def etcd_program() -> Path:
-    """The etcd to run: of $KUBEBUILDER_ASSETS, else on the path.
-
-    Raises:
-        LabUnavailableError: there is none.
-    """
+    """Return etcd from $KUBEBUILDER_ASSETS or $PATH. Raises LabUnavailableError if it is missing."""
     folders = filter(None, (os.environ.get("KUBEBUILDER_ASSETS"), search_path()))
-    found = shutil.which("etcd", path=os.pathsep.join(folders))
-    if found is None:
+    path = shutil.which("etcd", path=os.pathsep.join(folders))
+    if path is None:
         raise LabUnavailableError(
             "this lab needs etcd, which is not installed",
-            remedy="make setup; or put an etcd of 3.4 or newer on the PATH (Debian: apt-get install etcd-server), "
-            "or name the folder it is in by KUBEBUILDER_ASSETS",
+            remedy="make setup; or put etcd 3.4 or newer on PATH (Debian: apt-get install etcd-server), "
+            "or set KUBEBUILDER_ASSETS to its directory",
         )
-    return Path(found).resolve()
+    return Path(path).resolve()
 
 
 @cache
 def postgresql_programs() -> Path:
-    """The folder with the programs of the PostgreSQL to run: the newest where Debian keeps them, else on the path.
-
-    Raises:
-        LabUnavailableError: there is none.
-    """
+    """Return PostgreSQL's binary directory: Debian's newest, else from $PATH. Raises LabUnavailableError."""
     versions = sorted(_DEBIANS_POSTGRESQL.glob("*/bin"), key=lambda folder: _numbers(folder.parent.name), reverse=True)
-    found = shutil.which("postgres", path=os.pathsep.join((*map(str, versions), search_path())))
-    if found is None:
+    path = shutil.which("postgres", path=os.pathsep.join((*map(str, versions), search_path())))
+    if path is None:
         raise LabUnavailableError(
             "the lab's database needs PostgreSQL, which is not installed",
-            remedy="make setup; or put its server on the PATH (Debian: apt-get install postgresql)",
+            remedy="make setup; or put postgres on PATH (Debian: apt-get install postgresql)",
         )
-    return Path(found).resolve().parent
+    return Path(path).resolve().parent
 
 
 @cache
 def version_in_words(program: str | Path) -> str:
-    """What a program says of itself on `--version`: "BIRD 2.0.12", "PowerDNS Recursor 4.8.8", "etcd 3.4.23".
-
-    Returns:
-        the name alone, as on the path, when the program is not there or says none.
-    """
+    """Return a name and version such as "BIRD 2.0.12", or only the file name if `--version` reports none."""
     path, name = shutil.which(program, path=search_path()), Path(program).name
     if path is None:
         return name
-    done = subprocess.run([path, "--version"], capture_output=True, text=True)
-    said = _OWN_WORDS.search(done.stdout or done.stderr)
-    return f"{said['name']} {said['version']}" if said else name
+    result = subprocess.run([path, "--version"], capture_output=True, text=True)
+    match = _OWN_WORDS.search(result.stdout or result.stderr)
+    return f"{match['name']} {match['version']}" if match else name
 
 
 def coredns_program() -> Path | None:
-    """The CoreDNS to run in place of what plays it: what $MESHPROOF_COREDNS names, else one on the path.
-
-    Raises:
-        LabUnavailableError: the variable names no program.
-    """
+    """Return CoreDNS from $MESHPROOF_COREDNS or $PATH. Raises LabUnavailableError if the variable is invalid."""
     return _program("CoreDNS", "coredns", (COREDNS_OPTION, COREDNS_VARIABLE), _NO_COREDNS)
 
 
 def coredns_version() -> str | None:
-    """What the CoreDNS that is to run says of itself: "CoreDNS 1.12.1"; None when there is none.
-
-    Raises:
-        LabUnavailableError: as `coredns_program`; or it does not run here.
-    """
+    """Return a string such as "CoreDNS 1.12.1", or None without CoreDNS. Raises LabUnavailableError if it fails."""
     program = coredns_program()
     if program is None:
         return None
     try:
-        done = subprocess.run([program, "-version"], capture_output=True, text=True, timeout=_TIMEOUT_S, check=True)
+        result = subprocess.run([program, "-version"], capture_output=True, text=True, timeout=_TIMEOUT_S, check=True)
     except (OSError, subprocess.SubprocessError) as error:
         raise LabUnavailableError(
-            "that CoreDNS does not run here", where=str(program), observed=str(error), remedy=_NO_COREDNS
+            "cannot run CoreDNS", where=str(program), observed=str(error), remedy=_NO_COREDNS
         ) from None
-    return done.stdout.split("\n")[0].replace("-", " ")
+    return result.stdout.split("\n")[0].replace("-", " ")
 
 
 def cockroach_program() -> Path | None:
-    """The CockroachDB to run in place of its stand-in: what $COCKROACH names, else one on the path.
-
-    Raises:
-        LabUnavailableError: the variable names no program.
-    """
+    """Return CockroachDB from $COCKROACH or $PATH. Raises LabUnavailableError if the variable is invalid."""
     return _program("CockroachDB", "cockroach", (COCKROACH_OPTION, COCKROACH_VARIABLE), _NO_COCKROACH)
 
 
 def _program(product: str, program: str, names: tuple[str, str], remedy: str) -> Path | None:
-    """A real component to run in place of what plays it: the one that is named, else one on the path.
-
-    Args:
-        product: whose program it is.
-        program: what it is called on the path.
-        names: the option and the variable that name another.
-        remedy: what to do when nothing is where they lead.
-    """
+    """Find an optional program; `names` are the option and the environment variable that override $PATH."""
     option, variable = names
-    named = os.environ.get(variable)
-    found = shutil.which(named or program, path=search_path())
-    if named and found is None:
+    configured = os.environ.get(variable)
+    path = shutil.which(configured or program, path=search_path())
+    if configured and path is None:
         raise LabUnavailableError(
-            f"no {product} there",
-            where=f"{option} or {variable}: {named}",
-            expected="the program itself",
+            f"{product} not found",
+            where=f"{option} or {variable}: {configured}",
+            expected="the path of an executable",
             remedy=remedy,
         )
-    return Path(found).resolve() if found else None
+    return Path(path).resolve() if path else None
 
 
 def search_path() -> str:
-    """$PATH and the folders of the system's tools, which an ordinary user's $PATH may lack."""
+    """Return $PATH plus the sbin directories, which an unprivileged user's $PATH may lack."""
     return os.pathsep.join((os.environ.get("PATH", "/usr/bin:/bin"), *_SYSTEM_FOLDERS))
 
 
 def _numbers(version: str) -> tuple[int, ...]:
-    """For the order of versions: "9.6" comes before "15"."""
     return tuple(map(int, re.findall(r"\d+", version)))
 
 
 def _namespace_with_users() -> int:
-    """A descriptor of a new user namespace in which there is everybody."""
+    """Return a descriptor of a new user namespace with the full ID map."""
     with subprocess.Popen(["unshare", "--user", "cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
         assert holder.stdin is not None
         assert holder.stdout is not None
         holder.stdin.write(b"\n")
         holder.stdin.flush()
-        holder.stdout.readline()  # cat runs, so the namespace is there
+        holder.stdout.readline()  # once cat echoes, the namespace exists
         for table in ("uid_map", "gid_map"):
             Path(f"/proc/{holder.pid}/{table}").write_text(_IDENTITIES)
         return os.open(f"/proc/{holder.pid}/ns/user", os.O_RDONLY | os.O_CLOEXEC)
 
 
 def _refusal(user: tuple[str, ...]) -> str | None:
-    """Make the namespaces and use them as a lab would; None when that works, else what was said."""
+    """Create and use the namespaces once. Return the error output, or None on success."""
     script = "mount -t tmpfs tmpfs /run && ip link set lo up"
-    done = subprocess.run(
+    result = subprocess.run(
         ["unshare", *user, *_NAMESPACES, "sh", "-c", script],
         capture_output=True,
         text=True,
         env={**os.environ, "PATH": search_path()},
     )
-    return None if done.returncode == 0 else " ".join(done.stderr.split()) or f"exit code {done.returncode}"
+    return None if result.returncode == 0 else " ".join(result.stderr.split()) or f"exit code {result.returncode}"

@@ -1,6 +1,6 @@
-"""Who talks to the API of a lab's cluster, besides people's own clients.
+"""The Kubernetes users and ServiceAccounts of the lab's components.
 
-Apart from what makes their tokens, whose cryptography takes 0.1 s to import: who only names them need not wait for it.
+Separate from the PKI module, which takes 0.1 s to import.
 """
 
 from __future__ import annotations
@@ -10,14 +10,14 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Somebody who talks to the API with a token: `user` and `groups` are what RBAC bindings name."""
+    """An API user and its groups, as named in RBAC bindings."""
 
     user: str
     groups: tuple[str, ...] = ()
 
 
 def service_account(namespace: str, name: str) -> Identity:
-    """The identity of a ServiceAccount, as Kubernetes spells it."""
+    """Return the user name and groups of a ServiceAccount."""
     return Identity(
         f"system:serviceaccount:{namespace}:{name}",
         ("system:serviceaccounts", f"system:serviceaccounts:{namespace}"),
@@ -36,7 +36,7 @@ CALICO_TYPHA = service_account("calico-system", "calico-typha")
 CALICO_KUBE_CONTROLLERS = service_account("calico-system", "calico-kube-controllers")
 TIGERA_OPERATOR = service_account("tigera-operator", "tigera-operator")
 TIGERA_FEDERATION = service_account("kube-system", "tigera-federation-remote-cluster")
-"""As whom the other clusters of a Calico mesh read a cluster."""
+"""Used by remote clusters for Calico federation."""
 IDENTITIES = (
     ADMIN,
     VERIFIER,

@@ -1,7 +1,6 @@
-"""Orders to the kernel inside a network namespace, by way of `ip`, `bridge`, `tc` and `nft`.
+"""Run batches of `ip`, `bridge`, `tc` and `nft` commands in a network namespace.
 
-One process takes a whole batch, which costs less than a netlink library's import. All functions block: asyncio code
-calls them in a thread.
+One process per batch is cheaper than importing a netlink library. All functions block.
 """
 
 from __future__ import annotations
@@ -14,72 +13,47 @@ from lab.runtime import netns
 
 
 class KernelError(Exception):
-    """The kernel refused an order; the text names the namespace, the command and the kernel's answer."""
+    """A network configuration command failed."""
 
 
 def ip(namespace: str, commands: Iterable[str]) -> None:
-    """Run `ip` commands in order, up to the first that fails.
-
-    Raises:
-        KernelError: a command failed.
-    """
+    """Run `ip` commands in order. Raises KernelError at the first failure."""
     _batch("ip", namespace, commands)
 
 
 def bridge(namespace: str, commands: Iterable[str]) -> None:
-    """Run `bridge` commands in order, up to the first that fails.
-
-    Raises:
-        KernelError: a command failed.
-    """
+    """Run `bridge` commands in order. Raises KernelError at the first failure."""
     _batch("bridge", namespace, commands)
 
 
 def tc(namespace: str, commands: Iterable[str]) -> None:
-    """Run `tc` commands in order, up to the first that fails.
-
-    Raises:
-        KernelError: a command failed.
-    """
+    """Run `tc` commands in order. Raises KernelError at the first failure."""
     _batch("tc", namespace, commands)
 
 
 def forget(program: str, namespace: str, commands: Iterable[str]) -> None:
-    """Run deletions, by `ip` or `bridge`: what has gone already, with its device or by hand, is no error."""
+    """Run `ip` or `bridge` deletions, ignoring errors: an entry may have disappeared with its device."""
     subprocess.run(
         [program, "-n", namespace, "-force", "-batch", "-"], input=_script(commands), capture_output=True, text=True
     )
 
 
 def load_rules(namespace: str, table: str, rules: str) -> None:
-    """Put a packet filter table in the place of the one of that name, in one transaction.
-
-    Args:
-        namespace: where.
-        table: family and name ("ip calico").
-        rules: the whole table as `nft` reads it.
-
-    Raises:
-        KernelError: a rule is wrong, or the kernel does not support it.
-    """
+    """Atomically replace one nftables table, such as "ip calico". Raises KernelError."""
     load_tables(namespace, {table: rules})
 
 
 def load_tables(namespace: str, tables: Mapping[str, str]) -> None:
-    """The same for several tables at once, by family and name.
-
-    Raises:
-        KernelError: a rule is wrong, or the kernel does not support it.
-    """
-    # Naming a table first makes the deletion valid when there is none yet.
+    """Atomically replace nftables tables, given as {"FAMILY NAME": definition}. Raises KernelError."""
+    # Declare each table first, so that the deletion succeeds if it does not exist.
     script = "".join(f"table {table}\ndelete table {table}\n{rules}" for table, rules in tables.items())
-    done = _nft(namespace, "-f", "-", script=script)
-    if done.returncode:
-        raise KernelError(f"in {namespace}: table {', '.join(tables)} was refused: {' '.join(done.stderr.split())}")
+    result = _nft(namespace, "-f", "-", script=script)
+    if result.returncode:
+        raise KernelError(f"in {namespace}: cannot load table {', '.join(tables)}: {' '.join(result.stderr.split())}")
 
 
 def has_table(namespace: str, table: str) -> bool:
-    """Whether there is a packet filter table of that family and name."""
+    """Return whether the nftables table "FAMILY NAME" exists."""
     try:
         return _nft(namespace, "list", "table", *table.split()).returncode == 0
     except KernelError:
@@ -87,35 +61,31 @@ def has_table(namespace: str, table: str) -> bool:
 
 
 def _nft(namespace: str, *arguments: str, script: str = "") -> subprocess.CompletedProcess[str]:
-    """Run `nft`, which has no option for a namespace: this thread goes there, which is cheaper than `nsenter`.
-
-    Raises:
-        KernelError: there is no such namespace.
-    """
+    """Run `nft`, which has no namespace option, after setns(2); that is cheaper than `nsenter`."""
     try:
         with netns.inside(namespace):
             return subprocess.run(["nft", *arguments], input=script, capture_output=True, text=True)
     except FileNotFoundError as error:
-        raise KernelError(f"in {namespace}: nft {' '.join(arguments)} was not run: {error}") from error
+        raise KernelError(f"in {namespace}: cannot run nft {' '.join(arguments)}: {error}") from error
 
 
 def _batch(program: str, namespace: str, commands: Iterable[str]) -> None:
-    orders = tuple(commands)
-    if not orders:
+    batch = tuple(commands)
+    if not batch:
         return
     argv = [program, "-n", namespace, "-batch", "-"]
-    done = subprocess.run(argv, input=_script(orders), capture_output=True, text=True)
-    if done.returncode:
-        raise KernelError(f"in {namespace}: {_failure(program, orders, done.stderr)}")
+    result = subprocess.run(argv, input=_script(batch), capture_output=True, text=True)
+    if result.returncode:
+        raise KernelError(f"in {namespace}: {_failure(program, batch, result.stderr)}")
 
 
 def _script(commands: Iterable[str]) -> str:
     return "".join(f"{command}\n" for command in commands)
 
 
-def _failure(program: str, orders: Sequence[str], answer: str) -> str:
-    # After the kernel's answer comes "Command failed -:7": line 7 of the standard input.
+def _failure(program: str, batch: Sequence[str], answer: str) -> str:
+    # iproute2 reports the failing line of stdin as "Command failed -:7".
     failed = re.search(r"^Command failed -:(\d+)", answer, re.MULTILINE)
-    order = f"{program} {orders[int(failed[1]) - 1]}" if failed else f"{program} -batch"
+    command = f"{program} {batch[int(failed[1]) - 1]}" if failed else f"{program} -batch"
     reason = " ".join(line for line in answer.splitlines() if not line.startswith("Command failed"))
-    return f"`{order}` failed: {reason or 'no reason given'}"
+    return f"`{command}` failed: {reason or 'no reason given'}"

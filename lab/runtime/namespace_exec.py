@@ -1,4 +1,4 @@
-"""Running commands at a place of the lab: a namespace, seen the way somebody who is logged in there would see it."""
+"""Run a command in a lab network namespace, with the mounts that a login on that node would have."""
 
 from __future__ import annotations
 
@@ -8,9 +8,8 @@ from lab.runtime import netns
 from lab.runtime.agents_config import host_tree
 from lab.runtime.node_files import FOLDERS
 
-# A node's /sys shows its devices, the control sockets of its CNI's daemon are where Calico and Cilium put them, and
-# its own files in /etc are where this machine has such a folder.
-# A real node has namespaces of its own, which are entered instead.
+# For a real node, enter its namespaces. For a simulated one, mount its /sys, its CNI control sockets and those of its
+# /etc directories that also exist on the host.
 _VIEW = """\
 if [ -e "$1/pid" ]; then
     read -r pid < "$1/pid" || { echo "$0 is powered off" >&2; exit 126; }
@@ -31,9 +30,9 @@ exec "$@"
 
 
 def command_at(name: str, argv: Sequence[str]) -> list[str]:
-    """The command line that runs `argv` in the namespace of that name, from anywhere in the container.
+    """Return the command line that runs `argv` in the named namespace, from inside the lab.
 
-    The exit code is the command's, or 127 and 126 as a shell has them, for one that is not there or cannot be run.
+    As in a shell, the exit code is 127 if the program is not found and 126 if it cannot be run.
     """
-    view = ["unshare", "--mount", "--propagation", "slave", "sh", "-c", _VIEW, name, str(host_tree(name))]
-    return netns.command(name, [*view, *argv])
+    enter = ["unshare", "--mount", "--propagation", "slave", "sh", "-c", _VIEW, name, str(host_tree(name))]
+    return netns.command(name, [*enter, *argv])

@@ -1,8 +1,7 @@
-"""Files in /etc of a lab's nodes: what their kernels are set to when they start.
+"""Write the sysctl.d and modules-load.d files of simulated nodes.
 
-Nodes share this machine's file system. What is theirs alone lies below `host_tree`, and whoever is logged in on a node
-sees it in its place (`lab.runtime.namespace_exec`). The lab sets its kernels itself; the files are what a reboot
-would read.
+The files exist for checks of persistent settings; the lab sets the live values directly. `namespace_exec` mounts them
+over the host's directories.
 """
 
 from __future__ import annotations
@@ -11,7 +10,7 @@ from lab.runtime.agents_config import host_tree
 from lab.topology import LabNode, LabTopology
 
 FOLDERS = ("etc/sysctl.d", "etc/modules-load.d")
-"""What a node has of its own."""
+"""The per-node directories."""
 
 SYSCTL_FILE = "etc/sysctl.d/99-kubernetes.conf"
 MODULES_FILE = "etc/modules-load.d/kubernetes.conf"
@@ -22,11 +21,11 @@ _CONTENTS = {
     ),
     MODULES_FILE: "overlay\nbr_netfilter\n",
 }
-"""As those who prepare nodes for kubeadm or k3s write them."""
+"""The usual prerequisites of kubeadm and k3s."""
 
 
 def write_node_files(topology: LabTopology) -> None:
-    """Give every node its files. Raises OSError."""
+    """Write the files for every node. Raises OSError."""
     for node in topology.nodes:
         _write(node)
 

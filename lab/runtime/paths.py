@@ -1,4 +1,4 @@
-"""Where things are: the lab's folder on the host, and the private tree inside its container."""
+"""Paths of a lab's files on the host and inside its container."""
 
 from __future__ import annotations
 
@@ -6,43 +6,43 @@ from dataclasses import dataclass
 from pathlib import Path
 
 INSIDE = Path("/run/lab")
-"""Private to the container: a tmpfs that goes with it."""
+"""On the container's private tmpfs."""
 
 
 @dataclass(frozen=True)
 class LabFolder:
-    """The folder of one lab on the host, mode 0700. Everything that outlives a process is here."""
+    """A lab's state directory on the host (mode 0700)."""
 
     path: Path
 
     @property
     def state(self) -> Path:
-        """state.json: pid of the container, addresses of the API servers."""
+        """The container's PID and the API server URLs."""
         return self.path / "state.json"
 
     @property
     def stages(self) -> Path:
-        """stages.jsonl: what the container has reached, a line for each stage, or why it gave up."""
+        """One line per start-up stage reached, or the failure."""
         return self.path / "stages.jsonl"
 
     @property
     def spec(self) -> Path:
-        """spec.json: what was asked for; the topology is computed from it."""
+        """The parameters from which the topology is computed."""
         return self.path / "spec.json"
 
     @property
     def admin_kubeconfig(self) -> Path:
-        """Full rights, a context per region, for people."""
+        """A cluster-admin kubeconfig with one context per region."""
         return self.path / "kubeconfig"
 
     @property
     def verifier_kubeconfig(self) -> Path:
-        """Has only the permissions of `meshproof rbac`, for the suites."""
+        """The suites' kubeconfig, limited to the permissions of `meshproof rbac`."""
         return self.path / "verifier.kubeconfig"
 
     @property
     def environment(self) -> Path:
-        """environment.yaml: what `pytest --env` takes."""
+        """The environment file for `pytest --env`."""
         return self.path / "environment.yaml"
 
     @property
@@ -52,21 +52,21 @@ class LabFolder:
 
     @property
     def apiserver(self) -> Path:
-        """apiserver.json: what the API server process is told at its start."""
+        """The configuration of the API server process."""
         return self.path / "apiserver.json"
 
     def seed(self, region: str) -> Path:
-        """The objects that the launcher made for a region's cluster, Secrets among them."""
+        """Return the file with a region's initial objects, including Secrets."""
         return self.path / f"seed-{region}.json"
 
     @property
     def agents(self) -> Path:
-        """agents.json: what the agents process is told at its start."""
+        """The configuration of the agents process."""
         return self.path / "agents.json"
 
     @property
     def ssh(self) -> Path:
-        """Host key, an authorised client key and known_hosts of the nodes' SSH servers."""
+        """The SSH client key and the nodes' public host keys."""
         return self.path / "ssh"
 
     @property

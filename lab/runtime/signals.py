@@ -1,8 +1,7 @@
-"""`python -m lab.runtime.signals STOP|CONT|KILL PREFIX…`: stops, continues or kills all processes of pods.
+"""Stop, resume or kill all processes of lab pods, and wait for the signal to take effect.
 
-It runs in a lab's container and means the pods whose network namespaces' names begin so ("us-east-1.us-east-1." for
-all of a namespace); their pause processes, which hold the pods together, are left alone. It returns when the effect is
-seen: the processes stand still, go on, or are gone.
+Usage, inside the lab: `python -m lab.runtime.signals STOP|CONT|KILL PREFIX...`. Prefixes match netns names, which have
+the form "REGION.NAMESPACE.POD". Pause processes are not signalled.
 """
 
 from __future__ import annotations
@@ -26,68 +25,65 @@ _ENDED = "ZX"
 
 
 class StillThereError(Exception):
-    """A signal did not have its effect; the text names the processes."""
+    """A signal had no effect on some processes within the timeout."""
 
 
 def processes(prefixes: Sequence[str]) -> dict[int, str]:
-    """State letter of each process in the pods whose namespaces' names begin so, by its number.
-
-    Without those that have ended, and without the first of each pod.
-    """
-    spaces = {
+    """Return {PID: state letter} for the matching pods, without zombies and pause processes."""
+    namespaces = {
         (entry.stat().st_dev, entry.stat().st_ino)
         for entry in NETNS_DIR.iterdir()
         if entry.name.startswith(tuple(prefixes)) and entry.exists()
     }
-    return {pid: state for pid, state in _all(spaces) if state not in _ENDED}
+    return {pid: state for pid, state in _all(namespaces) if state not in _ENDED}
 
 
 def stop(prefixes: Sequence[str]) -> None:
-    """Let them all stand still: one that was started meanwhile too. Raises StillThereError."""
+    """Send SIGSTOP until all processes are stopped, including new ones. Raises SignalTimeoutError."""
 
-    def stopped() -> dict[int, str]:
-        moving = {pid: state for pid, state in processes(prefixes).items() if state != _STOPPED}
-        _send(moving, signal.SIGSTOP)
-        return moving
+    def stop_running() -> dict[int, str]:
+        running = {pid: state for pid, state in processes(prefixes).items() if state != _STOPPED}
+        _send(running, signal.SIGSTOP)
+        return running
 
-    _until_none(stopped)
+    _until_none(stop_running)
 
 
 def resume(prefixes: Sequence[str]) -> None:
-    """Let all go on that stand still. Raises StillThereError."""
+    """Send SIGCONT to all stopped processes. Raises SignalTimeoutError."""
 
-    def standing() -> dict[int, str]:
-        found = {pid: state for pid, state in processes(prefixes).items() if state == _STOPPED}
-        _send(found, signal.SIGCONT)
-        return found
+    def resume_stopped() -> dict[int, str]:
+        stopped = {pid: state for pid, state in processes(prefixes).items() if state == _STOPPED}
+        _send(stopped, signal.SIGCONT)
+        return stopped
 
-    _until_none(standing)
+    _until_none(resume_stopped)
 
 
 def kill(prefixes: Sequence[str]) -> None:
-    """Kill them all, as a loss of power does: none has time to notice that others are gone. Raises StillThereError."""
+    """Stop, then kill all processes, so that none sees another exit. Raises SignalTimeoutError."""
     stop(prefixes)
-    doomed = processes(prefixes)
-    _send(doomed, signal.SIGKILL)
-    _until_none(lambda: {pid: state for pid, state in processes(prefixes).items() if pid in doomed})
+    targets = processes(prefixes)
+    _send(targets, signal.SIGKILL)
+    _until_none(lambda: {pid: state for pid, state in processes(prefixes).items() if pid in targets})
 
 
 ACTIONS: dict[str, Callable[[Sequence[str]], None]] = {"STOP": stop, "CONT": resume, "KILL": kill}
 
 
-def _all(spaces: set[tuple[int, int]]) -> Iterator[tuple[int, str]]:
+def _all(namespaces: set[tuple[int, int]]) -> Iterator[tuple[int, str]]:
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
-            with suppress(FileNotFoundError, ProcessLookupError, PermissionError):  # it has ended, or is being reaped
-                space = (entry / "ns/net").stat()
-                if (space.st_dev, space.st_ino) in spaces:
+            with suppress(FileNotFoundError, ProcessLookupError, PermissionError):  # the process has exited
+                namespace = (entry / "ns/net").stat()
+                if (namespace.st_dev, namespace.st_ino) in namespaces:
                     status = dict(line.split(":", 1) for line in (entry / "status").read_text().splitlines())
                     if not _is_pause(status):
                         yield int(entry.name), status["State"].split()[0]
 
 
 def _is_pause(status: dict[str, str]) -> bool:
-    """On a real node, one PID namespace further down, every container has a process 1."""
+    """Identify a pause process. On a real node every container has a PID 1, so the name is checked too."""
     pids = status["NSpid"].split()
     return pids[-1] == "1" and (len(pids) <= 2 or status["Name"].strip() == "catatonit")
 
@@ -98,20 +94,20 @@ def _send(targets: dict[int, str], number: signal.Signals) -> None:
             os.kill(pid, number)
 
 
-def _until_none(look: Callable[[], dict[int, str]]) -> None:
+def _until_none(poll: Callable[[], dict[int, str]]) -> None:
     attempts = Retrying(
         retry=retry_if_result(bool),
         wait=wait_fixed(_LOOK_EVERY_S),
         stop=stop_after_delay(WITHIN.total_seconds()),
         retry_error_callback=lambda state: state.outcome.result() if state.outcome else {},
     )
-    if left := attempts(look):
-        told = ", ".join(f"{pid} in state {state}" for pid, state in left.items())
-        raise StillThereError(f"without effect after {WITHIN.total_seconds():g} s: {told}")
+    if remaining := attempts(poll):
+        details = ", ".join(f"{pid} in state {state}" for pid, state in remaining.items())
+        raise StillThereError(f"signal had no effect after {WITHIN.total_seconds():g} s: {details}")
 
 
 def main() -> None:
-    """Do as the command line says; exit code 1 and a word on standard error when it had no effect."""
+    """Run the action given on the command line; exit with 1 on timeout."""
     action, *prefixes = sys.argv[1:]
     try:
         ACTIONS[action](prefixes)

@@ -1,4 +1,4 @@
-"""What a lab has reached on its way up: lines that the container appends and anybody may read."""
+"""Record and read a lab's start-up stages in an append-only JSON Lines file."""
 
 from __future__ import annotations
 
@@ -10,24 +10,24 @@ from pathlib import Path
 
 
 class Stage(str, Enum):
-    """The milestones of a lab's start, in order, and the one that ends it."""
+    """The start-up stages in order, and the failure state."""
 
     FABRIC = "fabric"
-    """Namespaces, links and routes of the underlay are there."""
+    """The underlay's namespaces, links and routes exist."""
 
     API = "api"
-    """Every API server answers."""
+    """Every API server is ready."""
 
     READY = "ready"
-    """Sessions are established, every node has every route, DNS answers, all pods run."""
+    """Routing has converged, DNS resolves and the pods are Ready."""
 
     FAILED = "failed"
-    """The container gave up; it ends itself then."""
+    """A component failed, and the container is exiting."""
 
 
 @dataclass(frozen=True)
 class Milestone:
-    """A stage and when it was reached, in seconds after the lab was asked for; `error` says why it failed."""
+    """A stage, the seconds from launch until it was reached, and the error if it is FAILED."""
 
     stage: Stage
     seconds: float
@@ -35,7 +35,7 @@ class Milestone:
 
 
 def record(file: Path, milestone: Milestone) -> None:
-    """Append the milestone, in one write, so that two writers never mix their lines."""
+    """Append the milestone in a single write, so that concurrent writers do not interleave."""
     line = json.dumps(asdict(milestone)) + "\n"
     descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
     try:
@@ -45,7 +45,7 @@ def record(file: Path, milestone: Milestone) -> None:
 
 
 def milestones(file: Path) -> tuple[Milestone, ...]:
-    """Everything reached so far; nothing while the file is not there."""
+    """Return the milestones recorded so far, or () if the file does not exist."""
     try:
         text = file.read_text()
     except FileNotFoundError:

@@ -1,6 +1,6 @@
-"""A lab for the tests that need one, and the command line to it.
+"""Shared labs and command-line helpers.
 
-With --kube-assets (or KUBEBUILDER_ASSETS) its tests run twice: on our own API server, and on Kubernetes' own.
+With --kube-assets (or KUBEBUILDER_ASSETS), tests that use `lab` also run against a real kube-apiserver.
 """
 
 import os
@@ -37,35 +37,35 @@ mount_private_trees()
 
 def pytest_generate_tests(metafunc):
     if "lab" in metafunc.fixturenames:
-        given = find_assets(metafunc.config.getoption(KUBE_ASSETS_OPTION)) is not None
-        metafunc.parametrize("lab", ["own", API_SERVER] if given else ["own"], indirect=True, scope="session")
+        has_assets = find_assets(metafunc.config.getoption(KUBE_ASSETS_OPTION)) is not None
+        metafunc.parametrize("lab", ["own", API_SERVER] if has_assets else ["own"], indirect=True, scope="session")
 
 
 @pytest.fixture
 def contained(pytestconfig):
-    """Run Python in a container of its own; its standard output."""
+    """Run a Python script in fresh namespaces and return its stdout."""
     try:
         options = isolation()
     except LabUnavailableError as reason:
         pytest.skip(str(reason))
 
     def run(script):
-        done = subprocess.run(
+        result = subprocess.run(
             ["unshare", *options, sys.executable, "-c", CONTAINED_PREAMBLE + dedent(script)],
             cwd=pytestconfig.rootpath,
             env={"PATH": search_path()},
             capture_output=True,
             text=True,
         )
-        assert done.returncode == 0, done.stderr
-        return done.stdout
+        assert result.returncode == 0, result.stderr
+        return result.stdout
 
     return run
 
 
 @pytest.fixture(scope="session")
 def meshproof():
-    """Run `meshproof` as a person would: `meshproof("lab", "list", "--json")`."""
+    """Run the command in a subprocess: `meshproof("lab", "list", "--json")`."""
 
     def run(*arguments, **options):
         return subprocess.run(
@@ -82,7 +82,7 @@ def meshproof():
 
 @pytest.fixture(scope="session")
 def home(tmp_path_factory):
-    """A folder for labs that nobody else uses; skips where labs cannot run."""
+    """A private $MESHPROOF_HOME. Skips the test if this host cannot run labs."""
     try:
         isolation()
     except LabUnavailableError as reason:
@@ -95,7 +95,7 @@ def home(tmp_path_factory):
 
 @pytest.fixture(scope="session")
 def lab(home, request):
-    """A small lab with a name, ready, with three database members in each region; it ends with this process."""
+    """A ready 2x2 aws-calico lab with three idle database pods per region."""
     topology = aws_calico(f"shared-{os.getpid()}", regions=2, nodes=2, engine=COCKROACHDB)
     assets = find_assets(request.config.getoption(KUBE_ASSETS_OPTION)) if request.param == API_SERVER else None
     lab = launch(topology, state.claim(topology.name), progress=NoProgress(), kube_assets=assets)
@@ -108,17 +108,17 @@ def lab(home, request):
 
 @pytest.fixture(scope="session")
 def at(lab, meshproof):
-    """Run a command at a place of the shared lab: `at("us-east-1/node-1", "ip", "route")`."""
+    """Run a command in the shared lab: `at("us-east-1/node-1", "ip", "route")`."""
 
-    def run(place, *command, **options):
-        return meshproof("lab", "exec", lab.state.name, place, "--", *command, **options)
+    def run(location, *command, **options):
+        return meshproof("lab", "exec", lab.state.name, location, "--", *command, **options)
 
     return run
 
 
 @pytest.fixture(scope="session")
 def cilium_lab(home):
-    """A small lab of the other profile, ready; it ends with this process."""
+    """A ready 2x2 azure-cilium lab."""
     topology = azure_cilium(f"cilium-{os.getpid()}", regions=2, nodes=2)
     lab = launch(topology, state.claim(topology.name), progress=NoProgress())
     try:
@@ -130,19 +130,19 @@ def cilium_lab(home):
 
 @pytest.fixture(scope="session")
 def at_cilium(cilium_lab, meshproof):
-    """Run a command at a place of that lab: `at_cilium("eastus/node-1", "ip", "route")`."""
+    """Run a command in the Cilium lab: `at_cilium("eastus/node-1", "ip", "route")`."""
 
-    def run(place, *command, **options):
-        return meshproof("lab", "exec", cilium_lab.state.name, place, "--", *command, **options)
+    def run(location, *command, **options):
+        return meshproof("lab", "exec", cilium_lab.state.name, location, "--", *command, **options)
 
     return run
 
 
 @pytest.fixture(scope="session")
-def ping_newcomer():
-    """Ping the address of a pod while it is made, with the label `app: closed`; its address as planned, and as it is.
+def ping_new_pod():
+    """Ping a pod labelled `app: closed` during its creation; return (requested IP, assigned IP, ping output).
 
-    `annotations` tells what gives a pod that address; `ping` runs the command where it is pinged from.
+    `annotations(address)` returns the annotations that request the IP; `ping` runs a command at the source.
     """
 
     def run(api, annotations, ping):
@@ -154,39 +154,39 @@ def ping_newcomer():
             "terminationGracePeriodSeconds": 0,
             "tolerations": [{"operator": "Exists"}],
         }
-        metadata = {"name": "newcomer", "labels": {"app": "closed"}, "annotations": annotations(address)}
+        metadata = {"name": "new-pod", "labels": {"app": "closed"}, "annotations": annotations(address)}
         with ThreadPoolExecutor() as pool:
-            pinging = pool.submit(ping, "ping", "-q", "-i", "0.05", "-c", "100", "-W", "1", address)
+            future = pool.submit(ping, "ping", "-q", "-i", "0.05", "-c", "100", "-W", "1", address)
             api.create_namespaced_pod("default", {"metadata": metadata, "spec": spec})
             try:
-                pinged = pinging.result()
-                return address, api.read_namespaced_pod("newcomer", "default").status.pod_ip, pinged.stdout
+                result = future.result()
+                return address, api.read_namespaced_pod("new-pod", "default").status.pod_ip, result.stdout
             finally:
-                api.delete_namespaced_pod("newcomer", "default")
+                api.delete_namespaced_pod("new-pod", "default")
 
     return run
 
 
 @pytest.fixture(scope="session")
-def without_daemons():
-    """While it lasts, no pod of a DaemonSet runs in the cluster: it is for nodes with a label that none has."""
+def daemon_set_stopped():
+    """A context manager that stops a DaemonSet's pods with a nodeSelector that matches no node."""
 
     @contextmanager
-    def away(api_client, namespace, name, selector, deadline_s):
+    def stopped(api_client, namespace, name, selector, deadline_s):
         daemon_sets, pods = client.AppsV1Api(api_client), client.CoreV1Api(api_client)
 
-        def for_nodes(**labels):
+        def select_nodes(**labels):
             patch = {"spec": {"template": {"spec": {"nodeSelector": labels}}}}
             daemon_sets.patch_namespaced_daemon_set(name, namespace, patch)
 
         def running():
             return pods.list_namespaced_pod(namespace, label_selector=selector).items
 
-        for_nodes(nowhere="yes")
+        select_nodes(nowhere="yes")
         try:
             Retrying(retry=retry_if_result(bool), stop=stop_after_delay(deadline_s), wait=wait_fixed(0.1))(running)
             yield
         finally:
-            for_nodes(nowhere=None)
+            select_nodes(nowhere=None)
 
-    return away
+    return stopped

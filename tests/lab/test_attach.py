@@ -1,4 +1,4 @@
-"""Attaching to clusters that are there: the suites say the same as when the lab is asked as a lab."""
+"""The attach provider produces the same verdicts as the lab provider."""
 
 import json
 import subprocess
@@ -14,7 +14,7 @@ LAB_ONLY = "needs underlay.cloud_facts"
 
 
 def verdicts(environment, reports):
-    """The verdicts and reasons of some suites on that environment."""
+    """Run `SUITES` and return {requirement: (verdict, reason)}."""
     command = [sys.executable, "-m", "pytest", *SUITES, "-q", "-p", "no:cacheprovider", "-n", "0"]
     run = subprocess.run(
         [*command, "--env", str(environment), "--reports", str(reports)],
@@ -31,10 +31,10 @@ def verdicts(environment, reports):
 
 
 def test_attach_gives_the_same_verdicts(lab, tmp_path):
-    described = yaml.safe_load(lab.folder.environment.read_text())
-    del described["provider"]
+    document = yaml.safe_load(lab.folder.environment.read_text())
+    del document["provider"]
     attached = tmp_path / "attached.yaml"
-    attached.write_text(yaml.safe_dump(described))
+    attached.write_text(yaml.safe_dump(document))
 
     by_attach = verdicts(attached, tmp_path / "by-attach")
     by_lab = verdicts(lab.folder.environment, tmp_path / "by-lab")

@@ -1,4 +1,4 @@
-"""The lab obeys Calico's objects: what is changed in the API is what nodes do, within two seconds or a little more."""
+"""The simulated Calico applies changes to its resources to the nodes."""
 
 from __future__ import annotations
 
@@ -35,18 +35,18 @@ class Calico:
 
     @contextmanager
     def without(self, plural, name):
-        """The object is away in the body, and back afterwards."""
-        kept = self.get(plural, name)
+        """Delete the object temporarily."""
+        original = self.get(plural, name)
         self.delete(plural, name)
         try:
             yield
         finally:
             meta = {"name": name}
-            self._custom.create_cluster_custom_object(GROUP, "v1", plural, kept | {"metadata": meta})
+            self._custom.create_cluster_custom_object(GROUP, "v1", plural, original | {"metadata": meta})
 
     @contextmanager
     def with_spec(self, plural, name, spec):
-        """The fields are changed in the body, and as before afterwards."""
+        """Patch the object's spec temporarily."""
         before = self.get(plural, name)["spec"]
         self.patch(plural, name, spec)
         try:
@@ -56,7 +56,7 @@ class Calico:
 
     @contextmanager
     def pod(self, name, node, **annotations):
-        """A pod that does nothing, and its address."""
+        """Run an idle pod and yield its address."""
         body = {
             "metadata": {"name": name, "annotations": annotations},
             "spec": {
@@ -68,11 +68,11 @@ class Calico:
         self.core.create_namespaced_pod("default", body)
         try:
             running = eventually(lambda: self._running(name))
-            assert running, f"pod {name} does not run"
+            assert running, f"pod {name} is not running"
             yield IPv4Address(running.status.pod_ip)
         finally:
             self.core.delete_namespaced_pod(name, "default", grace_period_seconds=0)
-            assert eventually(lambda: not self._exists(name)), f"pod {name} does not go"
+            assert eventually(lambda: not self._exists(name)), f"pod {name} was not deleted"
 
     def calico_pods(self):
         return {pod.metadata.name for pod in self.core.list_namespaced_pod("calico-system").items}
@@ -119,8 +119,8 @@ def sessions(at):
 
 @pytest.fixture
 def pings(at):
-    def ping(place, address):
-        return at(place, "ping", "-c", "1", "-W", "1", str(address)).returncode == 0
+    def ping(location, address):
+        return at(location, "ping", "-c", "1", "-W", "1", str(address)).returncode == 0
 
     return ping
 
@@ -140,7 +140,7 @@ def test_pods_reach_each_other_across_regions(pings, demo):
     assert pings(f"{SECOND}/demo-1-1", demo[EAST, "demo-1-1"])
 
 
-def test_without_a_peering_there_is_no_session_and_no_route(east, sessions, routes):
+def test_deleting_bgp_peer_withdraws_routes(east, sessions, routes):
     remote = "192.168.64.128/26"
     assert "Node_10_1_1_10" in sessions(f"{EAST}/node-1")
     with east.without("bgppeers", "remote-rr-us-east-2"):
@@ -150,14 +150,13 @@ def test_without_a_peering_there_is_no_session_and_no_route(east, sessions, rout
     assert eventually(lambda: remote in routes(f"{EAST}/node-2"))
 
 
-def test_a_wrong_as_number_breaks_the_session(east, sessions):
+def test_wrong_asn_breaks_session(east, sessions):
     with east.with_spec("bgppeers", "remote-rr-us-east-2", {"asNumber": 64999}):
         assert eventually(lambda: sessions(f"{EAST}/node-1").get("Node_10_1_1_10") != "Established")
     assert eventually(lambda: sessions(f"{EAST}/node-1").get("Node_10_1_1_10") == "Established")
 
 
-def test_without_keeping_next_hops_the_reflector_is_in_the_way(second, routes):
-    """The routes that a reflector sends out then lead to itself."""
+def test_reflector_becomes_next_hop_without_keep_original_next_hop(second, routes):
     with second.with_spec("bgppeers", "remote-rr-us-east-1", {"keepOriginalNextHop": False}):
         assert eventually(
             lambda: routes(f"{EAST}/node-2").get("192.168.64.128/26", {}).get("gateway") == "192.168.64.64"
@@ -165,8 +164,8 @@ def test_without_keeping_next_hops_the_reflector_is_in_the_way(second, routes):
     assert eventually(lambda: routes(f"{EAST}/node-2").get("192.168.64.128/26", {}).get("gateway") == "192.168.64.128")
 
 
-def test_without_its_pool_a_range_is_not_encapsulated(east, routes, pings, demo):
-    """The reflector still hears of it, but sends bare packets, which the VPC drops."""
+def test_cidr_without_ip_pool_is_not_encapsulated(east, routes, pings, demo):
+    """The reflector still learns the route, but the VPC drops its unencapsulated packets."""
     remote = "192.168.64.128/26"
     with east.without("ippools", "fed-ipv4-clusterb"):
         assert eventually(lambda: routes(f"{EAST}/node-1").get(remote, {}).get("dev") == "eth0")
@@ -175,13 +174,13 @@ def test_without_its_pool_a_range_is_not_encapsulated(east, routes, pings, demo)
     assert eventually(lambda: pings(f"{EAST}/demo-1-1", demo[SECOND, "demo-2-1"]))
 
 
-def test_a_block_without_owner_is_not_announced(second, routes):
+def test_block_without_affinity_is_not_advertised(second, routes):
     with second.without("blockaffinities", f"{SECOND}-node-2-192-168-64-128-26"):
         assert eventually(lambda: "192.168.64.128/26" not in routes(f"{EAST}/node-2"))
     assert eventually(lambda: "192.168.64.128/26" in routes(f"{EAST}/node-2"))
 
 
-def test_routes_come_back_after_a_restart_of_calico_node(east, sessions, routes):
+def test_routes_recover_after_calico_node_restart(east, sessions, routes):
     pods = east.core.list_namespaced_pod("calico-system", label_selector="k8s-app=calico-node").items
     (reflector,) = (pod for pod in pods if pod.spec.node_name == f"{EAST}-node-1")
     east.core.delete_namespaced_pod(reflector.metadata.name, "calico-system")
@@ -190,13 +189,13 @@ def test_routes_come_back_after_a_restart_of_calico_node(east, sessions, routes)
     assert eventually(lambda: "192.168.64.128/26" in routes(f"{EAST}/node-2"))
 
 
-def test_tunnels_are_accepted_from_external_nodes_alone(second, pings, demo):
+def test_remote_tunnels_require_external_nodes_list(second, pings, demo):
     with second.with_spec("felixconfigurations", "default", {"externalNodesList": []}):
         assert eventually(lambda: not pings(f"{EAST}/demo-2-1", demo[SECOND, "demo-2-1"]))
     assert eventually(lambda: pings(f"{EAST}/demo-2-1", demo[SECOND, "demo-2-1"]))
 
 
-def test_a_pod_gets_an_address_of_its_nodes_block_and_gives_it_back(east):
+def test_ipam_allocates_and_releases_address(east):
     node, block = f"{EAST}-node-2", "192-168-0-128-26"
 
     def holders():
@@ -209,7 +208,7 @@ def test_a_pod_gets_an_address_of_its_nodes_block_and_gives_it_back(east):
     assert eventually(lambda: "short-lived" not in holders())
 
 
-def test_a_full_block_is_followed_by_a_new_one_that_goes_with_its_last_pod(east, routes, pings):
+def test_overflow_block_is_claimed_and_released(east, routes, pings):
     node = f"{EAST}-node-2"
     with east.with_spec("ipamblocks", "192-168-0-128-26", {"unallocated": []}), east.pod("overflow", node) as address:
         block = IPv4Network((address, 26), strict=False)
@@ -219,75 +218,71 @@ def test_a_full_block_is_followed_by_a_new_one_that_goes_with_its_last_pod(east,
     assert eventually(lambda: str(block) not in routes(f"{SECOND}/node-2"))
 
 
-def test_a_pod_may_be_planted_outside_its_pool(east):
-    asked_for = json.dumps(["10.77.0.1"])
-    with east.pod("astray", f"{EAST}-node-1", **{"cni.projectcalico.org/ipAddrs": asked_for}) as address:
+def test_static_ip_outside_pool(east):
+    requested = json.dumps(["10.77.0.1"])
+    with east.pod("static-ip", f"{EAST}-node-1", **{"cni.projectcalico.org/ipAddrs": requested}) as address:
         assert address == IPv4Address("10.77.0.1")
 
 
-def test_a_pod_leaves_the_mesh_with_its_nodes_public_address(at):
-    """The host outside answers with the address that it sees."""
-    ask = "import socket; print(socket.create_connection(('198.51.100.10', 80), 3).recv(64).decode().strip())"
-    assert at(f"{EAST}/demo-2-1", "python3", "-c", ask).stdout.split() == ["198.18.0.11"]
+def test_egress_snat_uses_node_public_address(at):
+    script = "import socket; print(socket.create_connection(('198.51.100.10', 80), 3).recv(64).decode().strip())"
+    assert at(f"{EAST}/demo-2-1", "python3", "-c", script).stdout.split() == ["198.18.0.11"]
 
 
 @pytest.mark.parametrize("region", [EAST, SECOND])
-def test_service_addresses_answer_in_every_region(at, region):
-    """kube-dns of the first region is asked, over TCP, at its service address."""
-    ask = "import socket; socket.create_connection(('172.20.0.10', 53), 3)"
-    done = at(f"{region}/demo-2-1", "python3", "-c", ask)
-    assert done.returncode == 0, done.stderr
+def test_cluster_ip_is_reachable_from_every_region(at, region):
+    script = "import socket; socket.create_connection(('172.20.0.10', 53), 3)"
+    result = at(f"{region}/demo-2-1", "python3", "-c", script)
+    assert result.returncode == 0, result.stderr
 
 
 # --- federation ---------------------------------------------------------------------------------------------------
 
 
 def last_words(core):
-    """What Typha's log says last."""
+    """Return the last line of Typha's log."""
     (pod,) = core.list_namespaced_pod("calico-system", label_selector="k8s-app=calico-typha").items
-    # Decoded, the client would give back the text of a bytes object.
+    # With preloading, the client returns the repr of a bytes object.
     log = core.read_namespaced_pod_log(pod.metadata.name, "calico-system", _preload_content=False)
     return log.data.decode().splitlines()[-1]
 
 
-def test_clusters_follow_each_other_through_their_networks(at, east):
-    """Typha loses the other cluster with the way to its API server, says so, and takes it up again."""
-    followed = f"in-sync update for RemoteClusterConfiguration(calico-cluster-{SECOND})"
-    assert followed in last_words(east.core)
-    # Both ways: what the server sends again and again would keep the connection alive for the client.
+def test_typha_resyncs_after_remote_api_outage(at, east):
+    in_sync = f"in-sync update for RemoteClusterConfiguration(calico-cluster-{SECOND})"
+    assert in_sync in last_words(east.core)
+    # Drop both directions: the server's retransmissions would keep the client's connection alive.
     drops = "tcp sport 6443 drop; tcp dport 6443 drop;"
     rules = f"table ip cut {{ chain forward {{ type filter hook forward priority -10; {drops} }}; }}"
     cut = at(f"{SECOND}/vpc", "nft", rules)
     assert cut.returncode == 0, cut.stderr
     try:
-        assert eventually(lambda: followed not in last_words(east.core))
+        assert eventually(lambda: in_sync not in last_words(east.core))
     finally:
         at(f"{SECOND}/vpc", "nft", "delete table ip cut")
-    assert eventually(lambda: followed in last_words(east.core))
+    assert eventually(lambda: in_sync in last_words(east.core))
 
 
-def test_a_peering_with_another_password_does_not_come_up(sessions, east):
-    """Sessions are signed by the kernels of both ends."""
-    kept = east.core.read_namespaced_secret("bgp-secrets", "calico-system").data
+def test_wrong_bgp_password_breaks_session(sessions, east):
+    original = east.core.read_namespaced_secret("bgp-secrets", "calico-system").data
     node, session = f"{EAST}/node-1", "Node_10_1_1_10"
     east.core.patch_namespaced_secret("bgp-secrets", "calico-system", {"data": {"mesh": "d3Jvbmc="}})
     try:
         assert eventually(lambda: sessions(node)[session] != "Established")
     finally:
-        east.core.patch_namespaced_secret("bgp-secrets", "calico-system", {"data": kept})
+        east.core.patch_namespaced_secret("bgp-secrets", "calico-system", {"data": original})
     assert eventually(lambda: sessions(node)[session] == "Established")
 
 
-def test_a_federated_service_follows_the_endpoints_of_other_clusters(east, second):
+def test_federated_service_tracks_remote_endpoints(east, second):
     ports = [{"name": "tcp", "port": 80}]
 
     def backends():
-        chosen = "kubernetes.io/service-name=everywhere"
-        slices = east.discovery.list_namespaced_endpoint_slice("default", label_selector=chosen).items
+        selector = "kubernetes.io/service-name=everywhere"
+        slices = east.discovery.list_namespaced_endpoint_slice("default", label_selector=selector).items
         return {address for each in slices for endpoint in each.endpoints for address in endpoint.addresses}
 
-    chosen = {"metadata": {"name": "front", "labels": {"run": "front"}}, "spec": {"ports": ports}}
-    behind = {
+    backing = {"metadata": {"name": "front", "labels": {"run": "front"}}, "spec": {"ports": ports}}
+    endpoint_slice = {
         "metadata": {"name": "front-1", "labels": {"kubernetes.io/service-name": "front"}},
         "addressType": "IPv4",
         "endpoints": [{"addresses": ["192.0.2.1"]}],
@@ -297,10 +292,10 @@ def test_a_federated_service_follows_the_endpoints_of_other_clusters(east, secon
         "metadata": {"name": "everywhere", "annotations": {SELECTOR: "run == 'front'"}},
         "spec": {"ports": ports},
     }
-    second.core.create_namespaced_service("default", chosen)
+    second.core.create_namespaced_service("default", backing)
     east.core.create_namespaced_service("default", federated)
     try:
-        second.discovery.create_namespaced_endpoint_slice("default", behind)
+        second.discovery.create_namespaced_endpoint_slice("default", endpoint_slice)
         assert eventually(backends) == {"192.0.2.1"}
         second.discovery.delete_namespaced_endpoint_slice("front-1", "default")
         assert not eventually(backends, wanted=lambda found: not found)

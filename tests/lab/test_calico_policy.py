@@ -1,4 +1,4 @@
-"""Policies in a lab of the profile aws-calico: what becomes of packets is what the objects of its clusters say."""
+"""Network policy enforcement in the aws-calico lab."""
 
 from __future__ import annotations
 
@@ -29,28 +29,28 @@ def custom(east):
 
 
 @pytest.fixture
-def becomes(at, east):
-    """Wait until the sample pod of the first region answers to those places as expected."""
+def expect_ping(at, east):
+    """Wait until pings from the named sources to a sample pod succeed or fail as expected."""
     target = client.CoreV1Api(east).read_namespaced_pod("demo-2-1", "default").status.pod_ip
 
-    def look(places):
-        return {place: at(place, "ping", "-c", "1", "-W", "1", target).returncode == 0 for place in places}
+    def probe(sources):
+        return {source: at(source, "ping", "-c", "1", "-W", "1", target).returncode == 0 for source in sources}
 
     def wait(**expected):
-        places = {
-            "far": f"{SECOND}/demo-1-1",
-            "near": f"{EAST}/demo-1-1",
-            "other": f"{SECOND}/node-1",
-            "host": f"{EAST}/node-1",
+        sources = {
+            "remote_pod": f"{SECOND}/demo-1-1",
+            "local_pod": f"{EAST}/demo-1-1",
+            "remote_node": f"{SECOND}/node-1",
+            "local_node": f"{EAST}/node-1",
         }
-        wanted = {places[name]: answer for name, answer in expected.items()}
-        assert eventually(lambda: look(wanted), wanted.__eq__) == wanted
+        by_source = {sources[name]: reachable for name, reachable in expected.items()}
+        assert eventually(lambda: probe(by_source), by_source.__eq__) == by_source
 
     return wait
 
 
 @contextmanager
-def policy(custom, name="tried", **spec):
+def policy(custom, name="under-test", **spec):
     body = {
         "apiVersion": f"{GROUP}/{VERSION}",
         "kind": "GlobalNetworkPolicy",
@@ -64,43 +64,43 @@ def policy(custom, name="tried", **spec):
         custom.delete_cluster_custom_object(GROUP, VERSION, POLICIES, name)
 
 
-def test_a_policy_holds_while_it_is_there_and_knows_remote_pods_by_their_labels(custom, becomes):
-    becomes(far=True, near=True, other=True)
+def test_policy_selects_remote_pods_by_label(custom, expect_ping):
+    expect_ping(remote_pod=True, local_pod=True, remote_node=True)
     with policy(custom, ingress=[FROM_DEMO]):
-        becomes(far=True, near=True, other=False)
-    becomes(far=True, near=True, other=True)
+        expect_ping(remote_pod=True, local_pod=True, remote_node=False)
+    expect_ping(remote_pod=True, local_pod=True, remote_node=True)
 
 
-def test_without_federation_pods_of_another_cluster_are_strangers(custom, becomes):
-    kept = custom.get_cluster_custom_object(GROUP, VERSION, REMOTES, SECOND_REMOTE)
-    kept["metadata"] = {"name": SECOND_REMOTE}
+def test_remote_pods_are_denied_without_federation(custom, expect_ping):
+    original = custom.get_cluster_custom_object(GROUP, VERSION, REMOTES, SECOND_REMOTE)
+    original["metadata"] = {"name": SECOND_REMOTE}
     with policy(custom, ingress=[FROM_DEMO]):
-        becomes(far=True, near=True)
+        expect_ping(remote_pod=True, local_pod=True)
         custom.delete_cluster_custom_object(GROUP, VERSION, REMOTES, SECOND_REMOTE)
         try:
-            becomes(far=False, near=True)
+            expect_ping(remote_pod=False, local_pod=True)
         finally:
-            custom.create_cluster_custom_object(GROUP, VERSION, REMOTES, kept)
-        becomes(far=True)
+            custom.create_cluster_custom_object(GROUP, VERSION, REMOTES, original)
+        expect_ping(remote_pod=True)
 
 
-def test_the_lower_order_decides(custom, becomes):
+def test_lower_order_takes_precedence(custom, expect_ping):
     with policy(custom, order=10, ingress=[FROM_DEMO]), policy(custom, "first", order=5, ingress=[{"action": "Deny"}]):
-        becomes(far=False, near=False)
+        expect_ping(remote_pod=False, local_pod=False)
 
 
-def test_kubernetes_own_policies_are_enforced_too(east, becomes):
+def test_kubernetes_network_policy_is_enforced(east, expect_ping):
     api = client.NetworkingV1Api(east)
     peers = {"from": [{"podSelector": {"matchLabels": {"app": "demo"}}}]}
     body = {"metadata": {"name": "closed"}, "spec": {"podSelector": {}, "ingress": [peers]}}
     api.create_namespaced_network_policy("default", body)
     try:
-        becomes(far=True, near=True, other=False)
+        expect_ping(remote_pod=True, local_pod=True, remote_node=False)
     finally:
         api.delete_namespaced_network_policy("closed", "default")
 
 
-def test_a_misspelt_field_is_refused_or_lost_as_kubernetes_does_it(custom):
+def test_unknown_field_is_rejected_or_pruned(custom):
     body = {
         "apiVersion": f"{GROUP}/{VERSION}",
         "kind": "GlobalNetworkPolicy",
@@ -109,30 +109,30 @@ def test_a_misspelt_field_is_refused_or_lost_as_kubernetes_does_it(custom):
     }
     with pytest.raises(ApiException, match="unknown field"):
         custom.create_cluster_custom_object(GROUP, VERSION, POLICIES, body, field_validation="Strict")
-    found = custom.create_cluster_custom_object(GROUP, VERSION, POLICIES, body, dry_run="All")
-    assert found["spec"]["ingress"] == [FROM_DEMO]
+    created = custom.create_cluster_custom_object(GROUP, VERSION, POLICIES, body, dry_run="All")
+    assert created["spec"]["ingress"] == [FROM_DEMO]
 
 
-def test_a_pod_is_closed_from_its_first_packet_on(custom, east, at, ping_newcomer):
-    """Somebody calls its address all the while: what gets through before the rules are there would go on for good."""
+def test_policy_applies_from_first_packet(custom, east, at, ping_new_pod):
+    """Conntrack would keep allowing a flow that started before the rules were loaded."""
 
-    def at_address(address):
+    def request_address(address):
         return {"cni.projectcalico.org/ipAddrs": json.dumps([address])}
 
     with policy(custom, selector='app == "closed"', ingress=[]):
-        planned, given, said = ping_newcomer(client.CoreV1Api(east), at_address, partial(at, f"{EAST}/demo-1-1"))
-    assert given == planned
-    assert " 0 received" in said
+        requested, assigned, output = ping_new_pod(
+            client.CoreV1Api(east), request_address, partial(at, f"{EAST}/demo-1-1")
+        )
+    assert assigned == requested
+    assert " 0 received" in output
 
 
-def test_the_last_rules_go_on_while_no_felix_runs_and_the_next_one_follows_the_objects(
-    custom, east, becomes, without_daemons
-):
+def test_rules_persist_while_felix_is_down(custom, east, expect_ping, daemon_set_stopped):
     with policy(custom, ingress=[FROM_DEMO]):
-        becomes(near=True, host=False)
-        with without_daemons(east, "calico-system", "calico-node", "k8s-app=calico-node", DEADLINE_S):
-            everybody = {"spec": {"ingress": [{"action": "Allow"}]}}
-            custom.patch_cluster_custom_object(GROUP, VERSION, POLICIES, "tried", everybody)
-            for _ in range(2):  # what other clusters are asked is routed by calico-node, too
-                becomes(near=True, host=False)
-        becomes(near=True, host=True)
+        expect_ping(local_pod=True, local_node=False)
+        with daemon_set_stopped(east, "calico-system", "calico-node", "k8s-app=calico-node", DEADLINE_S):
+            allow_all = {"spec": {"ingress": [{"action": "Allow"}]}}
+            custom.patch_cluster_custom_object(GROUP, VERSION, POLICIES, "under-test", allow_all)
+            for _ in range(2):  # local sources only: remote routes also depend on calico-node
+                expect_ping(local_pod=True, local_node=False)
+        expect_ping(local_pod=True, local_node=True)

@@ -1,4 +1,4 @@
-"""A lab of the profile azure-cilium: pods of both clusters reach each other, and its objects are obeyed."""
+"""Connectivity, IPAM and Cluster Mesh behaviour of the azure-cilium lab."""
 
 from __future__ import annotations
 
@@ -16,40 +16,40 @@ from tests.lab.waiting import eventually
 
 EAST, WEST = "eastus", "westus"
 GROUP = "cilium.io"
-STORE = "clustermesh-apiserver"
+APISERVER = "clustermesh-apiserver"
 PROJECT = Path(__file__).parents[2]
 
 SERVE = """
 import socket
 with socket.create_server(("", 7000)) as server:
-    connection, (caller, _) = server.accept()
-    connection.sendall(caller.encode())
+    connection, (source, _) = server.accept()
+    connection.sendall(source.encode())
     connection.close()
 """
-KNOCK = """
+CONNECT = """
 import socket, sys, time
-until = time.monotonic() + 10
+deadline = time.monotonic() + 10
 while True:
     try:
         print(socket.create_connection((sys.argv[1], 7000), timeout=1).makefile().read())
         break
     except OSError:
-        if time.monotonic() > until:
+        if time.monotonic() > deadline:
             raise
         time.sleep(0.05)
 """
 
-ASK_STATUS = """
+GET_STATUS = """
 import json, socket
-end = socket.socket(socket.AF_UNIX)
-end.connect("/run/cilium/cilium.sock")
-end.sendall(json.dumps({"argv": ["cilium-dbg", "status", "-o", "json"]}).encode() + b"\\n")
-print(json.loads(end.makefile().readline())["out"])
+sock = socket.socket(socket.AF_UNIX)
+sock.connect("/run/cilium/cilium.sock")
+sock.sendall(json.dumps({"argv": ["cilium-dbg", "status", "-o", "json"]}).encode() + b"\\n")
+print(json.loads(sock.makefile().readline())["out"])
 """
 
 
 class Cluster:
-    """One region's cluster through its API."""
+    """API clients for one region."""
 
     def __init__(self, lab, region):
         api = config.new_client_from_config(str(lab.folder.admin_kubeconfig), context=region)
@@ -71,11 +71,11 @@ class Cluster:
 
     def scale(self, replicas):
         body = {"spec": {"replicas": replicas}}
-        self.apps.patch_namespaced_deployment_scale(STORE, "kube-system", body)
+        self.apps.patch_namespaced_deployment_scale(APISERVER, "kube-system", body)
 
     @contextmanager
     def pod(self, name, node):
-        """A pod that does nothing, and its address."""
+        """Run an idle pod and yield its address."""
         body = {
             "metadata": {"name": name},
             "spec": {
@@ -103,43 +103,43 @@ def west(cilium_lab):
 
 
 @pytest.fixture
-def caller_seen_by(cilium_lab, at_cilium):
-    """The address that a pod sees when a place connects to it: `caller_seen_by("westus/demo-1-1", address, place)`."""
+def observed_source(cilium_lab, at_cilium):
+    """Connect from a location to a pod and return the source address that the pod observes."""
 
-    def seen(pod, address, place):
+    def connect(pod, address, location):
         name = cilium_lab.state.name
         serve = [sys.executable, "-m", "meshproof", "lab", "exec", name, pod, "--", "python3", "-c", SERVE]
         server = subprocess.Popen(serve, cwd=PROJECT)
         try:
-            return at_cilium(place, "python3", "-c", KNOCK, address).stdout.strip()
+            return at_cilium(location, "python3", "-c", CONNECT, address).stdout.strip()
         finally:
             server.kill()
             server.wait()
 
-    return seen
+    return connect
 
 
-def routes(at_cilium, place, *arguments):
-    return at_cilium(place, "ip", "-4", "route", "show", *arguments).stdout.splitlines()
+def routes(at_cilium, location, *arguments):
+    return at_cilium(location, "ip", "-4", "route", "show", *arguments).stdout.splitlines()
 
 
-def test_pods_reach_each_other_across_clusters_under_their_own_addresses(east, west, caller_seen_by):
-    theirs = west.address("demo-2-1")
-    assert caller_seen_by(f"{WEST}/demo-2-1", theirs, f"{EAST}/demo-1-1") == east.address("demo-1-1")
-    ours = east.address("demo-1-1")
-    assert caller_seen_by(f"{EAST}/demo-1-1", ours, f"{WEST}/demo-2-1") == theirs
+def test_cross_cluster_traffic_keeps_pod_source(east, west, observed_source):
+    west_ip = west.address("demo-2-1")
+    assert observed_source(f"{WEST}/demo-2-1", west_ip, f"{EAST}/demo-1-1") == east.address("demo-1-1")
+    east_ip = east.address("demo-1-1")
+    assert observed_source(f"{EAST}/demo-1-1", east_ip, f"{WEST}/demo-2-1") == west_ip
 
 
-def test_a_node_reaches_pods_of_the_other_cluster_under_its_address_inside_the_mesh(west, caller_seen_by):
-    assert caller_seen_by(f"{WEST}/demo-2-1", west.address("demo-2-1"), f"{EAST}/node-1") == "10.10.0.1"
+def test_node_reaches_remote_pods_from_cilium_internal_ip(west, observed_source):
+    assert observed_source(f"{WEST}/demo-2-1", west.address("demo-2-1"), f"{EAST}/node-1") == "10.10.0.1"
 
 
-def test_pods_leave_for_the_internet_under_their_nodes_public_address(at_cilium):
-    answer = at_cilium(f"{EAST}/demo-2-1", "bash", "-c", "cat < /dev/tcp/198.51.100.10/80")
-    assert answer.stdout.strip() == "198.18.0.11"
+def test_egress_snat_uses_node_public_address(at_cilium):
+    result = at_cilium(f"{EAST}/demo-2-1", "bash", "-c", "cat < /dev/tcp/198.51.100.10/80")
+    assert result.stdout.strip() == "198.18.0.11"
 
 
-def test_a_nodes_routes_look_like_ciliums(at_cilium):
+def test_routes_match_cilium(at_cilium):
     mesh = "via 10.10.0.1 dev cilium_host proto kernel src 10.10.0.1"
     assert [line.strip() for line in routes(at_cilium, f"{EAST}/node-1")] == [
         "default via 10.1.1.1 dev eth0",
@@ -156,7 +156,7 @@ def test_a_nodes_routes_look_like_ciliums(at_cilium):
     ]
 
 
-def test_a_nodes_devices_are_ciliums(at_cilium):
+def test_devices_match_cilium(at_cilium):
     links = json.loads(at_cilium(f"{EAST}/node-1", "ip", "-json", "-details", "link").stdout)
     by_name = {link["ifname"]: link for link in links}
     assert {"cilium_host", "cilium_net", "cilium_vxlan"} <= by_name.keys()
@@ -165,27 +165,27 @@ def test_a_nodes_devices_are_ciliums(at_cilium):
     assert {link["mtu"] for name, link in by_name.items() if name.startswith(("cilium_", "lxc"))} == {1500}
 
 
-def test_a_full_packet_crosses_the_tunnel_whole(at_cilium, west):
+def test_tunnel_pmtu_is_1450(at_cilium, west):
     ping = ("ping", "-c", "1", "-W", "2", "-M", "do", "-s")
     assert at_cilium(f"{EAST}/demo-1-1", *ping, "1422", west.address("demo-1-1")).returncode == 0
     assert at_cilium(f"{EAST}/demo-1-1", *ping, "1423", west.address("demo-1-1")).returncode != 0
 
 
-def test_a_deleted_pod_is_forgotten_and_its_address_given_out_again(east, at_cilium):
-    def held(address):
+def test_deleted_pod_address_is_reused(east, at_cilium):
+    def has_route(address):
         return any(line.startswith(address) for line in routes(at_cilium, f"{EAST}/node-2", "table", "1001"))
 
     with east.pod("first", "crdb-eastus-node2") as address:
-        assert held(address)
+        assert has_route(address)
         assert at_cilium(f"{WEST}/demo-1-1", "ping", "-c", "1", "-W", "2", address).returncode == 0
-    assert eventually(lambda: not held(address))
+    assert eventually(lambda: not has_route(address))
     assert at_cilium(f"{WEST}/demo-1-1", "ping", "-c", "1", "-W", "1", address).returncode != 0
-    with east.pod("second", "crdb-eastus-node2") as again:
-        assert again == address
-        assert at_cilium(f"{WEST}/demo-1-1", "ping", "-c", "1", "-W", "2", again).returncode == 0
+    with east.pod("second", "crdb-eastus-node2") as reused:
+        assert reused == address
+        assert at_cilium(f"{WEST}/demo-1-1", "ping", "-c", "1", "-W", "2", reused).returncode == 0
 
 
-def test_the_operator_complains_about_a_pod_cidr_outside_the_pool(east):
+def test_operator_reports_pod_cidr_outside_pool(east):
     before = east.cilium_node("crdb-eastus-node2")["spec"]["ipam"]
     east.patch_node("crdb-eastus-node2", {"ipam": {"podCIDRs": ["10.99.0.0/24"]}})
     try:
@@ -197,17 +197,17 @@ def test_the_operator_complains_about_a_pod_cidr_outside_the_pool(east):
 
 @pytest.fixture
 def ready(at_cilium):
-    """Whether the agent of the second cluster's first node follows the store of the first."""
+    """Return whether a westus agent reports the remote cluster as ready."""
 
-    def look():
-        status = at_cilium(f"{WEST}/node-1", "python3", "-c", ASK_STATUS).stdout
+    def poll():
+        status = at_cilium(f"{WEST}/node-1", "python3", "-c", GET_STATUS).stdout
         (remote,) = json.loads(status)["cluster-mesh"]["clusters"]
         return bool(remote.get("ready"))
 
-    return look
+    return poll
 
 
-def test_a_global_service_leads_to_both_clusters_also_while_a_store_is_away(east, west, at_cilium, ready):
+def test_global_service_keeps_backends_during_kvstore_outage(east, west, at_cilium, ready):
     body = {
         "metadata": {"name": "everywhere", "annotations": {"service.cilium.io/global": "true"}},
         "spec": {"selector": {"k8s-app": "kube-dns"}, "ports": [{"port": 53, "protocol": "TCP"}]},
@@ -215,7 +215,7 @@ def test_a_global_service_leads_to_both_clusters_also_while_a_store_is_away(east
     addresses = [each.core.create_namespaced_service("kube-system", body).spec.cluster_ip for each in (east, west)]
 
     def clusters():
-        """By the first two numbers of the addresses that connections are sent on to."""
+        """Return the first two octets of the DNAT targets, which identify their clusters."""
         table = at_cilium(f"{WEST}/node-1", "nft", "list", "table", "ip", "kube-proxy").stdout
         chains = re.findall(rf"chain service-{re.escape(addresses[1])}-tcp-53-\d+ {{([^}}]*)}}", table)
         return {re.search(r"dnat to (\d+\.\d+)\.", chain)[1] for chain in chains}
@@ -234,7 +234,7 @@ def test_a_global_service_leads_to_both_clusters_also_while_a_store_is_away(east
         west.core.delete_namespaced_service("everywhere", "kube-system")
 
 
-def test_traffic_flows_on_while_a_store_is_away_and_agents_return_to_it(east, at_cilium, ready):
+def test_traffic_continues_during_kvstore_outage(east, at_cilium, ready):
     assert eventually(ready)
     east.scale(0)
     try:

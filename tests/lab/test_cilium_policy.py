@@ -1,4 +1,4 @@
-"""Policies in a lab of the profile azure-cilium: what becomes of packets is what the objects say, and at once."""
+"""Network policy enforcement in the azure-cilium lab."""
 
 from __future__ import annotations
 
@@ -14,26 +14,26 @@ from tests.lab.waiting import DEADLINE_S, eventually
 
 EAST, WEST = "eastus", "westus"
 GROUP, VERSION, PLURAL = "cilium.io", "v2", "ciliumnetworkpolicies"
-OPEN, SHUT = "open", "shut"
+ALLOWED, DENIED = "allowed", "denied"
 
-KNOCK = """
+CONNECT = """
 import socket, sys
 for address, port in zip(sys.argv[1::2], sys.argv[2::2]):
     try:
         socket.create_connection((address, int(port)), timeout=0.7)
     except ConnectionRefusedError:
-        print("open")
+        print("allowed")
     except TimeoutError:
-        print("shut")
+        print("denied")
 """
-"""A port that nobody listens at is refused by the pod itself, if policy lets the question through."""
+"""The ports have no listener, so a RST proves that policy allowed the SYN."""
 
-ASK = """
+LIST_ENDPOINTS = """
 import json, socket
-end = socket.socket(socket.AF_UNIX)
-end.connect("/run/cilium/cilium.sock")
-end.sendall(json.dumps({"argv": ["cilium-dbg", "endpoint", "list", "-o", "json"]}).encode() + b"\\n")
-print(json.loads(end.makefile().readline())["out"])
+sock = socket.socket(socket.AF_UNIX)
+sock.connect("/run/cilium/cilium.sock")
+sock.sendall(json.dumps({"argv": ["cilium-dbg", "endpoint", "list", "-o", "json"]}).encode() + b"\\n")
+print(json.loads(sock.makefile().readline())["out"])
 """
 
 
@@ -48,15 +48,15 @@ def target(east):
 
 
 @pytest.fixture
-def becomes(at_cilium, target):
-    """Wait until what a place finds at ports of the target is as expected."""
+def expect_ports(at_cilium, target):
+    """Wait until connections from a source to the target's ports have the expected outcomes."""
 
-    def look(place, expected):
-        words = [word for port in expected for word in (target, str(port))]
-        return dict(zip(expected, at_cilium(place, "python3", "-c", KNOCK, *words).stdout.split(), strict=True))
+    def probe(source, expected):
+        arguments = [argument for port in expected for argument in (target, str(port))]
+        return dict(zip(expected, at_cilium(source, "python3", "-c", CONNECT, *arguments).stdout.split(), strict=True))
 
-    def wait(place, expected):
-        assert eventually(lambda: look(place, expected), expected.__eq__) == expected
+    def wait(source, expected):
+        assert eventually(lambda: probe(source, expected), expected.__eq__) == expected
 
     return wait
 
@@ -67,56 +67,56 @@ def policy(east, **spec):
     body = {
         "apiVersion": f"{GROUP}/{VERSION}",
         "kind": "CiliumNetworkPolicy",
-        "metadata": {"name": "tried"},
+        "metadata": {"name": "under-test"},
         "spec": {"endpointSelector": {"matchLabels": {"app": "demo"}}, **spec},
     }
     api.create_namespaced_custom_object(GROUP, VERSION, "default", PLURAL, body)
     try:
         yield lambda patch: api.patch_namespaced_custom_object(
-            GROUP, VERSION, "default", PLURAL, "tried", {"spec": patch}
+            GROUP, VERSION, "default", PLURAL, "under-test", {"spec": patch}
         )
     finally:
-        api.delete_namespaced_custom_object(GROUP, VERSION, "default", PLURAL, "tried")
+        api.delete_namespaced_custom_object(GROUP, VERSION, "default", PLURAL, "under-test")
 
 
-def test_a_policy_holds_while_it_is_there_and_knows_pods_of_the_other_cluster_by_their_labels(east, becomes):
+def test_policy_selects_remote_pods_by_label(east, expect_ports):
     ports = [{"ports": [{"port": "7001", "protocol": "TCP"}]}]
     from_west = {"matchLabels": {"app": "demo", "io.cilium.k8s.policy.cluster": "crdb-cilium-westus"}}
-    becomes(f"{WEST}/demo-1-1", {7001: OPEN, 7002: OPEN})
+    expect_ports(f"{WEST}/demo-1-1", {7001: ALLOWED, 7002: ALLOWED})
     with policy(east, ingress=[{"fromEndpoints": [from_west], "toPorts": ports}]) as change:
-        becomes(f"{WEST}/demo-1-1", {7001: OPEN, 7002: SHUT})
-        becomes(f"{EAST}/demo-2-1", {7001: SHUT})
-        becomes(f"{WEST}/node-1", {7001: SHUT})
-        becomes(f"{EAST}/node-1", {7001: OPEN, 7002: OPEN})  # a node always reaches its own pods
+        expect_ports(f"{WEST}/demo-1-1", {7001: ALLOWED, 7002: DENIED})
+        expect_ports(f"{EAST}/demo-2-1", {7001: DENIED})
+        expect_ports(f"{WEST}/node-1", {7001: DENIED})
+        expect_ports(f"{EAST}/node-1", {7001: ALLOWED, 7002: ALLOWED})  # a node always reaches its own pods
         change({"ingressDeny": [{"fromEndpoints": [from_west]}]})
-        becomes(f"{WEST}/demo-1-1", {7001: SHUT, 7002: SHUT})
-    becomes(f"{WEST}/demo-1-1", {7001: OPEN, 7002: OPEN})
+        expect_ports(f"{WEST}/demo-1-1", {7001: DENIED, 7002: DENIED})
+    expect_ports(f"{WEST}/demo-1-1", {7001: ALLOWED, 7002: ALLOWED})
 
 
-def test_the_agent_tells_what_it_enforces(at_cilium, east, becomes):
+def test_agent_reports_enforcement(at_cilium, east, expect_ports):
     def enforced():
-        told = json.loads(at_cilium(f"{EAST}/node-1", "python3", "-c", ASK).stdout)
-        pods = {each["status"]["external-identifiers"]["k8s-pod-name"]: each["status"]["policy"] for each in told}
+        endpoints = json.loads(at_cilium(f"{EAST}/node-1", "python3", "-c", LIST_ENDPOINTS).stdout)
+        pods = {each["status"]["external-identifiers"]["k8s-pod-name"]: each["status"]["policy"] for each in endpoints}
         return pods["demo-1-1"]["realized"]["policy-enabled"]
 
     assert enforced() == "none"
     with policy(east, ingress=[{}]):
-        becomes(f"{WEST}/demo-1-1", {7001: SHUT})
+        expect_ports(f"{WEST}/demo-1-1", {7001: DENIED})
         assert enforced() == "ingress"
 
 
-def test_kubernetes_own_policies_are_enforced_too(east, becomes):
+def test_kubernetes_network_policy_is_enforced(east, expect_ports):
     api = client.NetworkingV1Api(east)
     body = {"metadata": {"name": "closed"}, "spec": {"podSelector": {"matchLabels": {"app": "demo"}}}}
     api.create_namespaced_network_policy("default", body)
     try:
-        becomes(f"{WEST}/demo-1-1", {7001: SHUT})
+        expect_ports(f"{WEST}/demo-1-1", {7001: DENIED})
     finally:
         api.delete_namespaced_network_policy("closed", "default")
-    becomes(f"{WEST}/demo-1-1", {7001: OPEN})
+    expect_ports(f"{WEST}/demo-1-1", {7001: ALLOWED})
 
 
-def test_a_misspelt_field_is_refused_or_lost_as_kubernetes_does_it(east):
+def test_unknown_field_is_rejected_or_pruned(east):
     api = client.CustomObjectsApi(east)
     body = {
         "apiVersion": f"{GROUP}/{VERSION}",
@@ -126,28 +126,30 @@ def test_a_misspelt_field_is_refused_or_lost_as_kubernetes_does_it(east):
     }
     with pytest.raises(ApiException, match="unknown field"):
         api.create_namespaced_custom_object(GROUP, VERSION, "default", PLURAL, body, field_validation="Strict")
-    found = api.create_namespaced_custom_object(GROUP, VERSION, "default", PLURAL, body, dry_run="All")
-    assert found["spec"]["egress"] == [{}]
+    created = api.create_namespaced_custom_object(GROUP, VERSION, "default", PLURAL, body, dry_run="All")
+    assert created["spec"]["egress"] == [{}]
 
 
-def test_a_pod_is_closed_from_its_first_packet_on(at_cilium, east, ping_newcomer):
-    """Somebody calls its address all the while: what gets through before the rules are there would go on for good."""
+def test_policy_applies_from_first_packet(at_cilium, east, ping_new_pod):
+    """Conntrack would keep allowing a flow that started before the rules were loaded."""
 
-    def at_address(address):
+    def request_address(address):
         return {"lab.meshproof/address": address}
 
     with policy(east, endpointSelector={"matchLabels": {"app": "closed"}}, ingress=[{}]):
-        planned, given, said = ping_newcomer(client.CoreV1Api(east), at_address, partial(at_cilium, f"{EAST}/demo-1-1"))
-    assert given == planned
-    assert " 0 received" in said
+        requested, assigned, output = ping_new_pod(
+            client.CoreV1Api(east), request_address, partial(at_cilium, f"{EAST}/demo-1-1")
+        )
+    assert assigned == requested
+    assert " 0 received" in output
 
 
-def test_the_last_rules_go_on_while_no_agent_runs_and_the_next_one_follows_the_objects(east, becomes, without_daemons):
-    caller = f"{WEST}/demo-1-1"
+def test_rules_persist_while_agent_is_down(east, expect_ports, daemon_set_stopped):
+    source = f"{WEST}/demo-1-1"
     with policy(east, ingress=[{}]) as change:
-        becomes(caller, {7001: SHUT})
-        with without_daemons(east, "kube-system", "cilium", "k8s-app=cilium", DEADLINE_S):
+        expect_ports(source, {7001: DENIED})
+        with daemon_set_stopped(east, "kube-system", "cilium", "k8s-app=cilium", DEADLINE_S):
             change({"ingress": [{"fromEntities": ["all"]}]})
             for _ in range(2):
-                becomes(caller, {7001: SHUT})
-        becomes(caller, {7001: OPEN})
+                expect_ports(source, {7001: DENIED})
+        expect_ports(source, {7001: ALLOWED})

@@ -1,4 +1,4 @@
-"""A mesh's store is a real etcd: who may do what there, and how agents of other clusters follow it."""
+"""The Cluster Mesh kvstore on a real etcd: mTLS, RBAC and synchronization by remote agents."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ from lab.runtime.host import LabUnavailableError, etcd_program
 from tests.unit.lab.cilium.agent_world import EAST, WEST, node
 
 LOOPBACK = IPv4Address("127.0.0.1")
-WITHIN_S = 20
+TIMEOUT_S = 20
 
 
-class Store:
-    """The store of the cluster in the west, as its pod runs it, on the loopback device."""
+class EtcdServer:
+    """The westus kvstore, run on loopback with its pod's command line."""
 
     def __init__(self, folder: Path, mesh: pki.MeshPki) -> None:
         self.folder = folder
@@ -78,9 +78,9 @@ class Store:
     async def connect(self, pair: pki.KeyPair | None) -> EtcdClient:
         return await EtcdClient.connect(self.target(), self.tls(pair))
 
-    async def fill(self) -> EtcdClient:
-        """Wait until it answers, and make its users."""
-        async with asyncio.timeout(WITHIN_S):
+    async def bootstrap(self) -> EtcdClient:
+        """Wait for etcd, create its users and return an admin client."""
+        async with asyncio.timeout(TIMEOUT_S):
             while True:
                 with contextlib.suppress(UnreachableError):
                     client = await self.connect(self.mesh.clusters[WEST].admin)
@@ -103,103 +103,103 @@ def mesh(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def foreign(tmp_path_factory):
-    return pki.create_mesh_pki(tmp_path_factory.mktemp("foreign"), [EAST])
+def untrusted_pki(tmp_path_factory):
+    return pki.create_mesh_pki(tmp_path_factory.mktemp("untrusted_pki"), [EAST])
 
 
 @pytest.fixture
-def store(tmp_path, mesh):
+def etcd(tmp_path, mesh):
     try:
         etcd_program()
     except LabUnavailableError as error:
         pytest.skip(str(error))
-    made = Store(tmp_path, mesh)
-    made.start()
-    yield made
-    made.stop()
+    server = EtcdServer(tmp_path, mesh)
+    server.start()
+    yield server
+    server.stop()
 
 
-def remote(store: Store) -> pki.KeyPair:
-    return store.mesh.clusters[EAST].remote
+def remote(etcd: EtcdServer) -> pki.KeyPair:
+    return etcd.mesh.clusters[EAST].remote
 
 
-def test_remote_clusters_may_read_state_and_nothing_else(store):
+def test_remote_user_can_only_read_state(etcd):
     async def scenario():
-        async with await store.fill() as admin:
+        async with await etcd.bootstrap() as admin:
             await admin.put("cilium/state/x", b"1")
             await admin.put("cilium/other", b"1")
-        async with await store.connect(remote(store)) as client:
+        async with await etcd.connect(remote(etcd)) as client:
             assert [row.key for row in (await client.get_prefix(keys.STATE)).items] == ["cilium/state/x"]
             for refused in (client.get("cilium/other"), client.put("cilium/state/x", b"2"), client.delete("cilium/x")):
                 with pytest.raises(PermissionDeniedError, match="permission denied"):
                     await refused
-        async with await store.connect(store.mesh.clusters[EAST].admin) as stranger:
+        async with await etcd.connect(etcd.mesh.clusters[EAST].admin) as unauthorized:
             with pytest.raises(PermissionDeniedError):
-                await stranger.get_prefix(keys.STATE)
+                await unauthorized.get_prefix(keys.STATE)
 
     asyncio.run(scenario())
 
 
-def test_nobody_comes_in_without_a_certificate_of_the_common_authority(store, foreign):
+def test_rejects_client_without_trusted_certificate(etcd, untrusted_pki):
     async def scenario():
-        (await store.fill()).close()
-        stranger = foreign.clusters[EAST].remote
+        (await etcd.bootstrap()).close()
+        unauthorized = untrusted_pki.clusters[EAST].remote
         for tls in (
-            store.tls(None),
-            Tls(store.tls(None).ca, stranger.certificate.read_bytes(), stranger.key.read_bytes()),
+            etcd.tls(None),
+            Tls(etcd.tls(None).ca, unauthorized.certificate.read_bytes(), unauthorized.key.read_bytes()),
         ):
             with pytest.raises(BadCertificateError):
-                async with await EtcdClient.connect(store.target(), tls) as client:
+                async with await EtcdClient.connect(etcd.target(), tls) as client:
                     await client.get("cilium/state/x")
 
     asyncio.run(scenario())
 
 
-def test_a_store_must_show_a_certificate_for_its_name_that_is_trusted(store, foreign):
+def test_client_verifies_server_ca_and_san(etcd, untrusted_pki):
     async def scenario():
-        (await store.fill()).close()
+        (await etcd.bootstrap()).close()
         with pytest.raises(BadCertificateError, match="certificate verify failed"):
-            await EtcdClient.connect(store.target(), store.tls(remote(store), mesh=foreign))
+            await EtcdClient.connect(etcd.target(), etcd.tls(remote(etcd), mesh=untrusted_pki))
         with pytest.raises(BadCertificateError, match=r"not valid for 'west\.example'"):
-            await EtcdClient.connect(store.target("west.example"), store.tls(remote(store)))
+            await EtcdClient.connect(etcd.target("west.example"), etcd.tls(remote(etcd)))
 
     asyncio.run(scenario())
 
 
-class Objects(list):
-    """A list of a cluster's objects that does not change."""
+class StaticReflector(list):
+    """A reflector with fixed content."""
 
     def add_handler(self, _handler) -> None:
         pass
 
     def get(self, name, _namespace=None):
-        return next((one for one in self if one["metadata"]["name"] == name), None)
+        return next((item for item in self if item["metadata"]["name"] == name), None)
 
 
-class Filler(ClusterStore):
-    """Fills the store in the west with what one cluster's objects say, over the loopback device."""
+class LoopbackPublisher(ClusterStore):
+    """Publishes a fake cluster's objects to the loopback etcd."""
 
-    def __init__(self, store: Store, nodes: int) -> None:
-        self._store = store
-        admin = store.mesh.clusters[WEST].admin
-        files = {"ca.crt": store.mesh.authority.certificate, "tls.crt": admin.certificate, "tls.key": admin.key}
+    def __init__(self, etcd: EtcdServer, nodes: int) -> None:
+        self._etcd_server = etcd
+        admin = etcd.mesh.clusters[WEST].admin
+        files = {"ca.crt": etcd.mesh.authority.certificate, "tls.crt": admin.certificate, "tls.key": admin.key}
         secret = {name: base64.b64encode(path.read_bytes()).decode() for name, path in files.items()}
-        pod = {"name": "store", "uid": "1", "namespace": "kube-system", "creationTimestamp": ""}
+        pod = {"name": "etcd", "uid": "1", "namespace": "kube-system", "creationTimestamp": ""}
         kinds = ("namespaces", "endpoints", "identities", "services", "slices")
         watch = SimpleNamespace(
-            **{kind: Objects() for kind in kinds},
-            nodes=Objects(cilium_node(number) for number in range(nodes)),
-            pods=Objects(
+            **{kind: StaticReflector() for kind in kinds},
+            nodes=StaticReflector(cilium_node(number) for number in range(nodes)),
+            pods=StaticReflector(
                 [{"metadata": pod | {"labels": {"k8s-app": "clustermesh-apiserver"}}, "status": {"podIP": "127.0.0.1"}}]
             ),
-            secrets=Objects([{"metadata": {"name": ADMIN_SECRET}, "data": secret}]),
-            config_maps=Objects([{"metadata": {"name": "cilium-config"}, "data": {"cluster-name": WEST}}]),
+            secrets=StaticReflector([{"metadata": {"name": ADMIN_SECRET}, "data": secret}]),
+            config_maps=StaticReflector([{"metadata": {"name": "cilium-config"}, "data": {"cluster-name": WEST}}]),
             synced=lambda: asyncio.sleep(0),
         )
         super().__init__("westus", watch)
 
     def _target(self, _pod) -> Target:
-        return self._store.target()
+        return self._etcd_server.target()
 
 
 def cilium_node(number: int) -> dict:
@@ -207,15 +207,15 @@ def cilium_node(number: int) -> dict:
     return {"metadata": {"name": f"node{number}"}, "spec": spec | {"ipam": {"podCIDRs": [f"10.11.{number}.0/24"]}}}
 
 
-async def filled(store: Store, admin: EtcdClient, nodes: int) -> list[KeyValue]:
-    """What the store holds once a new connection has written that many nodes to it."""
-    task = asyncio.create_task(Filler(store, nodes).run())
+async def publish_nodes(etcd: EtcdServer, admin: EtcdClient, nodes: int) -> list[KeyValue]:
+    """Publish `nodes` nodes over a new connection and return all keys."""
+    task = asyncio.create_task(LoopbackPublisher(etcd, nodes).run())
     try:
-        async with asyncio.timeout(WITHIN_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while True:
                 rows = (await admin.get_prefix("cilium/")).items
-                there = {row.key for row in rows}
-                if keys.synced_key(WEST, keys.NODES) in there and f"{keys.NODES}/{WEST}/node{nodes - 1}" in there:
+                present = {row.key for row in rows}
+                if keys.synced_key(WEST, keys.NODES) in present and f"{keys.NODES}/{WEST}/node{nodes - 1}" in present:
                     return list(rows)
                 await asyncio.sleep(0.02)
     finally:
@@ -223,14 +223,14 @@ async def filled(store: Store, admin: EtcdClient, nodes: int) -> list[KeyValue]:
         await asyncio.wait([task])
 
 
-def test_a_store_that_outlives_a_connection_is_kept_whole_by_the_next_one(store):
+def test_reconnect_moves_all_keys_to_one_lease(etcd):
     async def scenario():
-        async with await store.fill() as admin:
-            first = await filled(store, admin, nodes=2)
-            astray = next(row for row in first if row.key.endswith("node0"))
-            await admin.put(astray.key, astray.value, await admin.grant_lease(600))
-            second = await filled(store, admin, nodes=3)
-        # Keys on a lease that nobody renews would be gone within a quarter of an hour.
+        async with await etcd.bootstrap() as admin:
+            first = await publish_nodes(etcd, admin, nodes=2)
+            stray = next(row for row in first if row.key.endswith("node0"))
+            await admin.put(stray.key, stray.value, await admin.grant_lease(600))
+            second = await publish_nodes(etcd, admin, nodes=3)
+        # Keys left on a lease that is not renewed would expire.
         assert {row.lease for row in second} == {row.lease for row in first}
         assert len({row.lease for row in second}) == 1
 
@@ -238,15 +238,15 @@ def test_a_store_that_outlives_a_connection_is_kept_whole_by_the_next_one(store)
 
 
 async def until(condition) -> None:
-    async with asyncio.timeout(WITHIN_S):
+    async with asyncio.timeout(TIMEOUT_S):
         while not condition():
             await asyncio.sleep(0.02)
 
 
 @contextlib.asynccontextmanager
-async def following(store: Store, own_id: int = 1):
-    """The agent of a node in the east, as far as its connection to the west goes."""
-    access = Access(store.target(), store.tls(remote(store)))
+async def remote_cluster(etcd: EtcdServer, own_id: int = 1):
+    """Run an eastus agent's connection to westus."""
+    access = Access(etcd.target(), etcd.tls(remote(etcd)))
     cluster = RemoteCluster("node", WEST, lambda: access, ClusterIds(EAST, own_id).accept, lambda: None)
     task = asyncio.create_task(cluster.run())
     try:
@@ -256,70 +256,70 @@ async def following(store: Store, own_id: int = 1):
         await asyncio.wait([task])
 
 
-COMPLETE = [(keys.synced_key(WEST, kind), b"now") for kind in keys.LISTS]
+SYNC_MARKERS = [(keys.synced_key(WEST, kind), b"now") for kind in keys.LISTS]
 CONFIG = (keys.config_key(WEST), keys.config_value(keys.StoredConfig(2, True)))
 
 
-def written(number: int) -> tuple[str, bytes]:
+def node_entry(number: int) -> tuple[str, bytes]:
     entry = node(WEST, 2, number, NodeSource.CLUSTERMESH)
     return keys.node_key(entry), keys.node_value(entry)
 
 
-def test_a_remote_cluster_is_ready_when_it_has_said_who_it_is_and_synced_when_all_is_there(store):
+def test_remote_is_ready_after_config_and_synced_after_markers(etcd):
     async def scenario():
-        async with await store.fill() as admin, following(store) as west:
+        async with await etcd.bootstrap() as admin, remote_cluster(etcd) as west:
             await until(lambda: west.state.connected)
             assert not west.state.ready
-            await admin.write([CONFIG, written(1)])
+            await admin.write([CONFIG, node_entry(1)])
             await until(lambda: west.state.ready)
             assert not west.state.synced.complete
             assert west.state.nodes == 0
-            await admin.write(COMPLETE)
+            await admin.write(SYNC_MARKERS)
             await until(lambda: west.state.synced.complete)
             assert west.state.nodes == 1
-            await admin.write([written(2)], deletes=[written(1)[0]])
+            await admin.write([node_entry(2)], deletes=[node_entry(1)[0]])
             await until(lambda: [entry.name for entry in west.knowledge.nodes.values()] == ["crdb-westus-node2"])
 
     asyncio.run(scenario())
 
 
-def test_what_is_known_outlives_the_store_and_a_new_store_counts_once_it_is_complete(store):
+def test_cached_state_persists_until_new_kvstore_is_synced(etcd):
     async def scenario():
-        async with await store.fill() as admin, following(store) as west:
-            await admin.write([CONFIG, written(1), written(2), *COMPLETE])
+        async with await etcd.bootstrap() as admin, remote_cluster(etcd) as west:
+            await admin.write([CONFIG, node_entry(1), node_entry(2), *SYNC_MARKERS])
             await until(lambda: west.state.nodes == 2)
-            store.stop()
+            etcd.stop()
             await until(lambda: not west.state.connected)
             assert (west.state.ready, west.state.nodes) == (False, 2)
             assert west.state.failures >= 1
-            store.start()
-            async with await store.fill() as again:
-                await again.write([CONFIG])
+            etcd.start()
+            async with await etcd.bootstrap() as new_admin:
+                await new_admin.write([CONFIG])
                 await until(lambda: west.state.ready)
                 assert west.state.nodes == 2
-                await again.write([written(2), *COMPLETE])
+                await new_admin.write([node_entry(2), *SYNC_MARKERS])
                 await until(lambda: west.state.nodes == 1)
 
     asyncio.run(scenario())
 
 
-def test_a_broken_connection_leaves_no_cancellation_behind(store):
+def test_broken_connection_leaves_no_pending_cancellation(etcd):
     async def follow():
-        client = await store.fill()
-        store.stop()
+        client = await etcd.bootstrap()
+        etcd.stop()
         with pytest.raises(UnreachableError):
             async for _ in client.watch(["cilium/"], 1):
                 pass
-        # Else the next time-out of this task would end it, as if somebody had cancelled it.
+        # A pending cancellation would turn the task's next timeout into a CancelledError.
         return asyncio.current_task().cancelling()
 
     assert asyncio.run(follow()) == 0
 
 
-def test_a_cluster_with_the_own_id_never_becomes_ready(store):
+def test_duplicate_cluster_id_never_becomes_ready(etcd):
     async def scenario():
-        async with await store.fill() as admin, following(store, own_id=2) as west:
-            await admin.write([CONFIG, written(1), *COMPLETE])
+        async with await etcd.bootstrap() as admin, remote_cluster(etcd, own_id=2) as west:
+            await admin.write([CONFIG, node_entry(1), *SYNC_MARKERS])
             await until(lambda: west.state.failures >= 2)
             assert not west.state.ready
             assert west.state.nodes == 0
@@ -328,34 +328,34 @@ def test_a_cluster_with_the_own_id_never_becomes_ready(store):
     asyncio.run(scenario())
 
 
-class Loopback:
-    """Power over a lab that is this machine, with the store on its loopback device."""
+class LoopbackControl:
+    """A lab control that runs commands on this host."""
 
-    def __init__(self, store: Store) -> None:
-        self.pki = store.mesh.authority.certificate.parents[1]
+    def __init__(self, etcd: EtcdServer) -> None:
+        self.pki = etcd.mesh.authority.certificate.parents[1]
 
-    def run(self, _place, argv, *, text=None, check=True) -> Finished:
-        done = subprocess.run(argv, input=text or "", capture_output=True, text=True, check=check)
-        return Finished(done.returncode, done.stdout, done.stderr)
+    def run(self, _location, argv, *, text=None, check=True) -> Finished:
+        result = subprocess.run(argv, input=text or "", capture_output=True, text=True, check=check)
+        return Finished(result.returncode, result.stdout, result.stderr)
 
 
-def region_of(store: Store) -> SimpleNamespace:
-    """The west, as faults know it."""
+def region_of(etcd: EtcdServer) -> SimpleNamespace:
+    """Return a fake LabRegion for the loopback etcd."""
     first = SimpleNamespace(region="westus", alias="node1", address=LOOPBACK)
-    return SimpleNamespace(name="westus", nodes=[first], store_port=store.port, plan=SimpleNamespace(cluster_name=WEST))
+    return SimpleNamespace(name="westus", nodes=[first], store_port=etcd.port, plan=SimpleNamespace(cluster_name=WEST))
 
 
-def test_a_fault_lets_other_clusters_write_until_it_is_healed(store):
-    fault, control = RoleMayWrite(region_of(store), REMOTE_USER, "cilium/"), Loopback(store)
+def test_write_permission_fault_applies_and_heals(etcd):
+    fault, control = RoleMayWrite(region_of(etcd), REMOTE_USER, "cilium/"), LoopbackControl(etcd)
 
-    async def fill() -> None:
-        (await store.fill()).close()
+    async def bootstrap() -> None:
+        (await etcd.bootstrap()).close()
 
     async def write() -> None:
-        async with await store.connect(remote(store)) as client:
+        async with await etcd.connect(remote(etcd)) as client:
             await client.put("cilium/x", b"1")
 
-    asyncio.run(fill())
+    asyncio.run(bootstrap())
     assert not fault.is_so(control)
     fault.apply(control)
     assert fault.is_so(control)
@@ -366,47 +366,47 @@ def test_a_fault_lets_other_clusters_write_until_it_is_healed(store):
         asyncio.run(write())
 
 
-def test_backends_that_are_taken_out_of_a_service_come_back_until_the_fault_is_healed(store):
-    fault, control = BackendsKept(region_of(store)), Loopback(store)
+def test_stale_backends_fault_applies_and_heals(etcd):
+    fault, control = BackendsKept(region_of(etcd)), LoopbackControl(etcd)
 
-    async def fill() -> None:
-        (await store.fill()).close()
+    async def bootstrap() -> None:
+        (await etcd.bootstrap()).close()
 
-    asyncio.run(fill())
+    asyncio.run(bootstrap())
     assert not fault.come_back(control)
-    assert not fault.come_back(control), "nobody puts them back yet"
-    memory = fault.apply(control)
+    assert not fault.come_back(control), "the fault is not applied yet"
+    saved = fault.apply(control)
     try:
-        wait_for(lambda: fault.come_back(control), timedelta(seconds=WITHIN_S), "a backend that comes back")
+        wait_for(lambda: fault.come_back(control), timedelta(seconds=TIMEOUT_S), "a backend that comes back")
     finally:
-        fault.heal(control, memory)
-    assert not ask_store(control, region_of(store), "get", "--prefix", keys.SERVICES)
+        fault.heal(control, saved)
+    assert not ask_store(control, region_of(etcd), "get", "--prefix", keys.SERVICES)
 
 
-def test_a_copy_of_a_store_follows_it_but_for_the_key_that_it_has_lost(store):
-    region, control = region_of(store), Loopback(store)
-    fault = StoreCopied(region.nodes[0], region, written(1)[0])
-    copied = copy(store)
+def test_kvstore_copy_fault_omits_one_key(etcd):
+    region, control = region_of(etcd), LoopbackControl(etcd)
+    fault = StoreCopied(region.nodes[0], region, node_entry(1)[0])
+    copied = copy(etcd)
     copied.port = COPY_PORT
 
     async def scenario() -> None:
-        async with await store.fill() as admin:
-            await admin.write([CONFIG, written(1), written(2), *COMPLETE])
-            memory = await asyncio.to_thread(fault.apply, control)
+        async with await etcd.bootstrap() as admin:
+            await admin.write([CONFIG, node_entry(1), node_entry(2), *SYNC_MARKERS])
+            saved = await asyncio.to_thread(fault.apply, control)
             try:
-                async with following(copied) as west:
+                async with remote_cluster(copied) as west:
                     await until(lambda: west.state.synced.complete)
-                    assert list(west.knowledge.nodes) == [written(2)[0]]
-                    await admin.write([written(3)])
-                    await until(lambda: list(west.knowledge.nodes) == [written(2)[0], written(3)[0]])
+                    assert list(west.knowledge.nodes) == [node_entry(2)[0]]
+                    await admin.write([node_entry(3)])
+                    await until(lambda: list(west.knowledge.nodes) == [node_entry(2)[0], node_entry(3)[0]])
             finally:
-                fault.heal(control, memory)
+                fault.heal(control, saved)
 
     asyncio.run(scenario())
 
 
 class LoopbackAgent:
-    """What `cilium-dbg` needs of an agent to reach the store on the loopback device."""
+    """The part of an agent that `cilium-dbg` needs to reach the loopback etcd."""
 
     namespace = None
     version = "1.16.5"
@@ -419,17 +419,17 @@ class LoopbackAgent:
 
 
 @pytest.fixture
-def pod(store, tmp_path):
-    """The root of an agent's pod, with the settings of the west."""
+def pod(etcd, tmp_path):
+    """The root directory of an agent pod with the etcd configuration for westus."""
     folder = tmp_path / "root/var/lib/cilium/clustermesh"
     folder.mkdir(parents=True)
-    shutil.copy(store.mesh.authority.certificate, folder / "ca.crt")
-    shutil.copy(remote(store).certificate, folder / "client.crt")
-    shutil.copy(remote(store).key, folder / "client.key")
+    shutil.copy(etcd.mesh.authority.certificate, folder / "ca.crt")
+    shutil.copy(remote(etcd).certificate, folder / "client.crt")
+    shutil.copy(remote(etcd).key, folder / "client.key")
     inside = PurePosixPath("/var/lib/cilium/clustermesh")
-    endpoint = f"https://{mesh_name(WEST)}:{store.port}"
-    told = EtcdSettings((endpoint,), inside / "ca.crt", inside / "client.crt", inside / "client.key")
-    (folder / WEST).write_text(told.to_yaml())
+    endpoint = f"https://{mesh_name(WEST)}:{etcd.port}"
+    settings = EtcdSettings((endpoint,), inside / "ca.crt", inside / "client.crt", inside / "client.key")
+    (folder / WEST).write_text(settings.to_yaml())
     return tmp_path / "root"
 
 
@@ -439,13 +439,13 @@ def dbg(line: str, pod: Path):
     return asyncio.run(kvstore(parse(f"{line} {options}".split()), pod, agent))
 
 
-def test_cilium_dbg_reads_the_store_and_says_what_it_is_refused(store, pod):
-    async def fill():
-        async with await store.fill() as admin:
-            await admin.write([written(1)])
+def test_cilium_dbg_kvstore_reads_and_reports_denials(etcd, pod):
+    async def bootstrap():
+        async with await etcd.bootstrap() as admin:
+            await admin.write([node_entry(1)])
 
-    asyncio.run(fill())
-    key, value = written(1)
+    asyncio.run(bootstrap())
+    key, value = node_entry(1)
     assert dbg(f"kvstore get {key}", pod).out == f"{key} => {value.decode()}\n"
     assert list(json.loads(dbg("kvstore get --recursive cilium/state/ -o json", pod).out)) == [key]
     missing = dbg("kvstore get cilium/state/none", pod)
@@ -456,18 +456,18 @@ def test_cilium_dbg_reads_the_store_and_says_what_it_is_refused(store, pod):
         assert "permission denied" in refused.err
 
 
-def test_troubleshooting_says_how_far_it_came(store, pod):
+def test_troubleshoot_reports_connection_steps(etcd, pod):
     agent = LoopbackAgent(pod / "var/lib/cilium/clustermesh")
 
     async def report():
-        (await store.fill()).close()
+        (await etcd.bootstrap()).close()
         return (await troubleshoot([], EAST, pod, agent)).out
 
-    good = asyncio.run(report())
-    assert "✅ TLS connection successfully established" in good
-    assert "✅ Etcd connection successfully established" in good
-    assert "❌" not in good
-    store.stop()
-    gone = asyncio.run(troubleshoot([], EAST, pod, agent))
-    assert "❌ Cannot establish TCP connection" in gone.out
-    assert gone.code == 0
+    healthy = asyncio.run(report())
+    assert "✅ TLS connection successfully established" in healthy
+    assert "✅ Etcd connection successfully established" in healthy
+    assert "❌" not in healthy
+    etcd.stop()
+    stopped = asyncio.run(troubleshoot([], EAST, pod, agent))
+    assert "❌ Cannot establish TCP connection" in stopped.out
+    assert stopped.code == 0

@@ -1,4 +1,4 @@
-"""`meshproof`: what scripts rely on, and what people read when they have made a mistake."""
+"""Output, exit codes and error messages of `meshproof lab`."""
 
 import json
 import os
@@ -10,23 +10,23 @@ import pytest
 
 
 def test_exec_passes_streams_and_exit_code_through(at):
-    done = at("us-east-1/node-1", "sh", "-c", "cat; echo aside >&2; exit 7", input="hello\n")
+    result = at("us-east-1/node-1", "sh", "-c", "cat; echo aside >&2; exit 7", input="hello\n")
 
-    assert (done.returncode, done.stdout, done.stderr) == (7, "hello\n", "aside\n")
+    assert (result.returncode, result.stdout, result.stderr) == (7, "hello\n", "aside\n")
 
 
 @pytest.mark.parametrize(("command", "code"), [("no-such-program", 127), ("/etc/passwd", 126)])
-def test_exec_of_what_cannot_be_run_ends_as_a_shell_would(at, command, code):
+def test_exec_uses_shell_exit_codes(at, command, code):
     assert at("us-east-1/node-1", command).returncode == code
 
 
-def test_exec_is_root_of_the_lab(at):
+def test_exec_runs_as_root(at):
     assert at("us-east-1/vpc", "ip", "link", "add", "planted", "type", "bridge").returncode == 0
     assert "planted" in at("us-east-1/vpc", "ip", "-br", "link").stdout
     assert at("us-east-1/vpc", "ip", "link", "delete", "planted").returncode == 0
 
 
-def test_exec_enters_a_pods_network(at, lab, meshproof):
+def test_exec_enters_pod_netns(at, lab, meshproof):
     address = next(
         pod["address"]
         for pod in json.loads(meshproof("lab", "status", lab.state.name, "--json").stdout)["regions"]["us-east-1"][
@@ -39,50 +39,50 @@ def test_exec_enters_a_pods_network(at, lab, meshproof):
     assert f"{address}/32" in at("us-east-1/default/demo-1-1", "ip", "-br", "address", "show", "eth0").stdout
 
 
-def test_bird_answers_on_a_node_where_calico_puts_its_socket(at):
-    shown = at("us-east-1/node-1", "birdcl", "-s", "/var/run/calico/bird.ctl", "show", "protocols")
+def test_bird_socket_is_at_calico_path(at):
+    result = at("us-east-1/node-1", "birdcl", "-s", "/var/run/calico/bird.ctl", "show", "protocols")
 
-    assert "Established" in shown.stdout
+    assert "Established" in result.stdout
 
 
 def test_shell_works_on_a_terminal(lab, pytestconfig):
-    ours, theirs = pty.openpty()
+    pty_fd, tty_fd = pty.openpty()
     shell = subprocess.Popen(
         [sys.executable, "-m", "meshproof", "lab", "shell", lab.state.name, "us-east-1/node-2"],
         cwd=pytestconfig.rootpath,
-        stdin=theirs,
-        stdout=theirs,
-        stderr=theirs,
+        stdin=tty_fd,
+        stdout=tty_fd,
+        stderr=tty_fd,
         start_new_session=True,
     )
-    os.close(theirs)
-    os.write(ours, b"ip -br address show eth0; exit 3\n")
-    said = b""
+    os.close(tty_fd)
+    os.write(pty_fd, b"ip -br address show eth0; exit 3\n")
+    output = b""
     try:
-        while chunk := os.read(ours, 4096):
-            said += chunk
-    except OSError:  # Linux says EIO when the other end of a terminal has gone
+        while chunk := os.read(pty_fd, 4096):
+            output += chunk
+    except OSError:  # EIO: the other end of the pty was closed
         pass
-    os.close(ours)
+    os.close(pty_fd)
 
     assert shell.wait(30) == 3
-    assert b"10.0.1.11/24" in said
+    assert b"10.0.1.11/24" in output
 
 
-def test_list_says_what_is_there(lab, meshproof):
-    listed = {each["name"]: each for each in json.loads(meshproof("lab", "list", "--json").stdout)}
+def test_list_shows_running_lab(lab, meshproof):
+    labs = {each["name"]: each for each in json.loads(meshproof("lab", "list", "--json").stdout)}
 
-    assert listed[lab.state.name]["state"] == "ready"
-    assert listed[lab.state.name]["environment"] == str(lab.folder.environment)
+    assert labs[lab.state.name]["state"] == "ready"
+    assert labs[lab.state.name]["environment"] == str(lab.folder.environment)
     assert lab.state.name in meshproof("lab", "list").stdout
 
 
 def test_status_describes_every_node(lab, meshproof):
-    described = json.loads(meshproof("lab", "status", lab.state.name, "--json").stdout)
+    status = json.loads(meshproof("lab", "status", lab.state.name, "--json").stdout)
 
-    assert described["state"] == "ready"
-    assert described["kubeconfig"] == str(lab.folder.admin_kubeconfig)
-    assert described["regions"]["us-east-2"]["nodes"][1] == {
+    assert status["state"] == "ready"
+    assert status["kubeconfig"] == str(lab.folder.admin_kubeconfig)
+    assert status["regions"]["us-east-2"]["nodes"][1] == {
         "name": "us-east-2-node-2",
         "alias": "node-2",
         "address": "10.1.1.11",
@@ -91,41 +91,41 @@ def test_status_describes_every_node(lab, meshproof):
 
 
 @pytest.mark.parametrize(
-    ("arguments", "told"),
+    ("arguments", "message"),
     [
         (["up", "lab:aws-calco", "--name", "x"], "did you mean 'lab:aws-calico'?"),
         (["up", "lab:aws-calico", "--name", "X y"], "lowercase letters"),
         (["up", "lab:aws-calico", "--name", "x", "--regions", "9"], "2 to 8 regions, not 9"),
         (["up", "lab:aws-calico"], "--name"),
-        (["down", "nobody"], "no lab of that name"),
+        (["down", "missing"], "no such lab"),
         (["frobnicate"], "No such command"),
     ],
 )
-def test_a_mistake_is_explained_and_exits_with_4(home, arguments, told, meshproof):
-    done = meshproof("lab", *arguments)
+def test_usage_error_exits_with_4(home, arguments, message, meshproof):
+    result = meshproof("lab", *arguments)
 
-    assert done.returncode == 4
-    assert told in done.stderr
-    assert "Traceback" not in done.stderr
+    assert result.returncode == 4
+    assert message in result.stderr
+    assert "Traceback" not in result.stderr
 
 
 @pytest.mark.parametrize(
-    ("place", "told"),
+    ("location", "message"),
     [
         ("us-est-1/node-1", "us-east-1, us-east-2"),
         ("us-east-1/node-9", "did you mean 'node-"),
         ("us-east-1/demo-1-2", "default/demo-1-1"),
     ],
 )
-def test_a_place_that_is_not_there_is_answered_with_those_that_are(at, place, told):
-    done = at(place, "true")
+def test_unknown_location_lists_alternatives(at, location, message):
+    result = at(location, "true")
 
-    assert done.returncode == 4
-    assert told in done.stderr
+    assert result.returncode == 4
+    assert message in result.stderr
 
 
-def test_a_second_lab_of_the_same_name_is_refused(lab, meshproof):
-    done = meshproof("lab", "up", "lab:aws-calico", "--name", lab.state.name)
+def test_rejects_duplicate_lab_name(lab, meshproof):
+    result = meshproof("lab", "up", "lab:aws-calico", "--name", lab.state.name)
 
-    assert done.returncode == 4
-    assert "there already" in done.stderr
+    assert result.returncode == 4
+    assert "already exists" in result.stderr

@@ -1,4 +1,4 @@
-"""A container ends as a whole: whatever it has started ends with it, however that has detached itself."""
+"""Stopping a container also kills its detached processes."""
 
 from __future__ import annotations
 
@@ -14,20 +14,20 @@ from lab.runtime.host import LabUnavailableError, isolation
 _DETACHED = "setsid sh -c 'echo $$; exec sleep 600' & wait"
 
 
-def test_what_a_container_left_behind_ends_with_it():
+def test_kills_detached_processes():
     try:
         options = [option for option in isolation() if option in ("--user", "--map-root-user")]
     except LabUnavailableError as reason:
         pytest.skip(str(reason))
-    first = subprocess.Popen(["unshare", *options, "--mount", "sh", "-c", _DETACHED], stdout=subprocess.PIPE, text=True)
-    assert first.stdout is not None
-    left = os.pidfd_open(int(first.stdout.readline()))
-    with mounts_of(first.pid) as mounts, mounts_of(os.getpid()) as ours:
+    init = subprocess.Popen(["unshare", *options, "--mount", "sh", "-c", _DETACHED], stdout=subprocess.PIPE, text=True)
+    assert init.stdout is not None
+    detached = os.pidfd_open(int(init.stdout.readline()))
+    with mounts_of(init.pid) as mounts, mounts_of(os.getpid()) as host_mounts:
         assert mounts is not None
-        assert mounts != ours
-        first.kill()
-        first.wait()
-        assert not select.select([left], [], [], 0)[0]
+        assert mounts != host_mounts
+        init.kill()
+        init.wait()
+        assert not select.select([detached], [], [], 0)[0]
         end_all_with(mounts)
-    assert select.select([left], [], [], 10)[0]
-    os.close(left)
+    assert select.select([detached], [], [], 10)[0]
+    os.close(detached)

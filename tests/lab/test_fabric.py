@@ -1,4 +1,4 @@
-"""The underlay as the kernel has it, with the most regions and therefore the longest device names."""
+"""The fabric's addresses and routes with eight regions, which have the longest device names."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""The lab as a provider: one of its own for a run, or one that runs already."""
+"""The lab provider, with an ephemeral lab and with a running named lab."""
 
 import subprocess
 from collections import Counter
@@ -27,18 +27,18 @@ DELETE_FIRST_RULE = (
 
 
 def sorted_sources(group):
-    """The kernel has sources in an order of its own."""
+    """Normalize the order of sources, which nftables does not preserve."""
     return replace(group, rules=tuple(replace(rule, sources=tuple(sorted(rule.sources))) for rule in group.rules))
 
 
 @pytest.fixture
 def attached(lab):
-    """The fleet of the shared lab, found by the environment file that it wrote."""
+    """The fleet of the shared lab, loaded from its environment file."""
     environment = load_environment(lab.folder.environment)
     return provider_for(environment).up(environment, folder=lab.folder.path, progress=NoProgress())
 
 
-def test_a_lab_of_ones_own_comes_up_and_goes_leaving_its_logs(home, tmp_path):
+def test_ephemeral_lab_leaves_only_logs(home, tmp_path):
     environment = lab_environment("aws-calico", regions=2, nodes=1)
     provider = provider_for(environment)
 
@@ -52,10 +52,10 @@ def test_a_lab_of_ones_own_comes_up_and_goes_leaving_its_logs(home, tmp_path):
         provider.down(fleet)
 
     assert not lab.state.process.alive
-    assert [left.name for left in tmp_path.iterdir()] == ["logs"]
+    assert [path.name for path in tmp_path.iterdir()] == ["logs"]
 
 
-def test_a_named_lab_is_found_by_the_file_it_wrote_and_stays_up(lab, attached, monkeypatch):
+def test_named_lab_survives_down(lab, attached, monkeypatch):
     provider = provider_for(load_environment(lab.folder.environment))
     provider.wait_ready(attached, timedelta(seconds=60))
     monkeypatch.setattr("provision.providers.lab.ends_with_this_process", lambda _lab: False)  # as in another process
@@ -68,7 +68,7 @@ def test_a_named_lab_is_found_by_the_file_it_wrote_and_stays_up(lab, attached, m
     assert any("BIRD 2." in text for _, text in attached.stand_ins)
 
 
-def test_networks_are_what_the_routers_say_now(lab, attached, at):
+def test_vpc_facts_reflect_live_routers(lab, attached, at):
     provider = provider_for(load_environment(lab.folder.environment))
     planned = provider.networks(attached)
     at("us-east-1/vpc", "ip", "address", "add", "10.0.9.1/24", "dev", "subnet")
@@ -85,27 +85,27 @@ def test_networks_are_what_the_routers_say_now(lab, attached, at):
 
 @pytest.fixture
 def networks(lab, attached):
-    """What the cloud says now."""
+    """A function that reads the current cloud facts."""
     provider = provider_for(load_environment(lab.folder.environment))
     return lambda: provider.networks(attached)
 
 
-def test_the_cloud_is_as_it_was_built(networks):
-    found, lab = networks(), aws_calico("drawn", regions=2, nodes=2)
+def test_cloud_facts_match_topology(networks):
+    facts, lab = networks(), aws_calico("expected", regions=2, nodes=2)
 
-    assert [(set(group.rules), group.region) for group in map(sorted_sources, found.security_groups)] == [
+    assert [(set(group.rules), group.region) for group in map(sorted_sources, facts.security_groups)] == [
         (set(sorted_sources(security_group(lab, region)).rules), region.name) for region in lab.regions
     ]
-    assert [(each.node, each.address, each.public_address, each.groups) for each in found.instances] == [
+    assert [(each.node, each.address, each.public_address, each.groups) for each in facts.instances] == [
         (node.name, node.address, node.public_address, ("mesh-nodes",)) for node in lab.nodes
     ]
-    assert [(end.region, end.peer_region, end.state) for end in found.peerings] == [
+    assert [(end.region, end.peer_region, end.state) for end in facts.peerings] == [
         ("us-east-1", "us-east-2", "active"),
         ("us-east-2", "us-east-1", "active"),
     ]
 
 
-def test_a_rule_made_by_hand_is_a_fact(networks, at):
+def test_manual_rule_appears_in_facts(networks, at):
     opened = ("tcp", "dport", "26257", "accept", "comment", "debug")
     at("us-east-1/vpc", "nft", "insert", "rule", "bridge", "vpc", "mesh-nodes", *opened)
     try:
@@ -119,7 +119,7 @@ def test_a_rule_made_by_hand_is_a_fact(networks, at):
     assert networks().security_groups[0].rules[0].name == "ssh"
 
 
-def test_an_instance_without_address_check_forwards_for_others(networks, at):
+def test_disabled_source_check_is_ip_forwarding(networks, at):
     at("us-east-1/vpc", "nft", "delete", "element", "bridge", "vpc", "checked", "{ node-2 }")
     try:
         changed = networks()
@@ -129,12 +129,12 @@ def test_an_instance_without_address_check_forwards_for_others(networks, at):
     assert [each.node for each in changed.instances if each.ip_forwarding] == ["us-east-1-node-2"]
 
 
-def test_outposts_lead_to_where_they_say(attached):
-    for outpost in attached.outposts:
-        done = subprocess.run([*outpost.command, "ip", "-br", "-4", "address"], capture_output=True, text=True)
-        assert str(outpost.address or "169.254.") in done.stdout
+def test_vantage_points_have_their_addresses(attached):
+    for point in attached.outposts:
+        result = subprocess.run([*point.command, "ip", "-br", "-4", "address"], capture_output=True, text=True)
+        assert str(point.address or "169.254.") in result.stdout
 
-    assert Counter(outpost.stand for outpost in attached.outposts) == {
+    assert Counter(point.stand for point in attached.outposts) == {
         Stand.OPERATOR: 1,
         Stand.INTERNET: 1,
         Stand.ROUTER: 2,
@@ -142,36 +142,36 @@ def test_outposts_lead_to_where_they_say(attached):
     }
 
 
-def test_a_plan_that_no_lab_has_is_refused(home, tmp_path):
+def test_rejects_plan_that_differs_from_profile(home, tmp_path):
     environment = lab_environment("aws-calico", regions=2)
-    elsewhere = environment.regions[0].model_copy(update={"as_number": 65000})
-    changed = environment.model_copy(update={"regions": (elsewhere, *environment.regions[1:])})
+    region = environment.regions[0].model_copy(update={"as_number": 65000})
+    changed = environment.model_copy(update={"regions": (region, *environment.regions[1:])})
 
     with pytest.raises(ProvisionError, match="derived from the region and node counts"):
         provider_for(changed).up(changed, folder=tmp_path, progress=NoProgress())
 
 
-def test_a_name_that_no_lab_has_is_refused_with_those_there_are(lab, tmp_path):
+def test_unknown_name_lists_existing_labs(lab, tmp_path):
     environment = load_environment(lab.folder.environment)
-    other = environment.model_copy(update={"provider": environment.provider.model_copy(update={"name": "nobody"})})
+    other = environment.model_copy(update={"provider": environment.provider.model_copy(update={"name": "missing"})})
 
-    with pytest.raises(ProvisionError, match="no lab of that name") as refusal:
+    with pytest.raises(ProvisionError, match="no such lab") as caught:
         provider_for(other).up(other, folder=tmp_path, progress=NoProgress())
-    assert lab.state.name in str(refusal.value)
+    assert lab.state.name in str(caught.value)
 
 
-def test_the_files_of_a_lab_are_their_owners_alone(lab):
+def test_lab_files_are_private(lab):
     secrets = [lab.folder.admin_kubeconfig, lab.folder.verifier_kubeconfig, *lab.folder.pki.rglob("*-key.pem")]
 
     assert lab.folder.path.stat().st_mode & 0o077 == 0
     assert [file for file in secrets if file.stat().st_mode & 0o077] == []
 
 
-def test_nothing_of_a_lab_shows_a_secret_on_a_command_line(lab):
+def test_no_token_on_command_lines(lab):
     tokens = {
         word for file in lab.folder.pki.rglob("tokens.json") for word in file.read_text().split('"') if len(word) > 40
     }
     assert tokens
-    shown = subprocess.run(["ps", "-eo", "args"], capture_output=True, text=True).stdout
+    command_lines = subprocess.run(["ps", "-eo", "args"], capture_output=True, text=True).stdout
 
-    assert [token for token in tokens if token in shown] == []
+    assert [token for token in tokens if token in command_lines] == []

@@ -1,4 +1,4 @@
-"""A lab ends with whoever wanted it, and nothing of it stays."""
+"""A lab stops with its launcher and leaves nothing on the host."""
 
 import itertools
 import os
@@ -43,7 +43,7 @@ def start(name):
 
 
 def descendants(pid):
-    """All processes under that one; some may end while they are looked at."""
+    """Return the PIDs of all descendants, tolerating those that exit meanwhile."""
     try:
         children = [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
     except (FileNotFoundError, ProcessLookupError):
@@ -52,7 +52,7 @@ def descendants(pid):
 
 
 def host_network():
-    show = lambda *what: subprocess.run(["ip", *what], capture_output=True, text=True).stdout  # noqa: E731
+    show = lambda *arguments: subprocess.run(["ip", *arguments], capture_output=True, text=True).stdout  # noqa: E731
     return show("-br", "link"), show("route"), show("netns"), Path("/etc/resolv.conf").read_text()
 
 
@@ -65,13 +65,13 @@ def all_processes(lab):
     outer = lab.state.process
     processes = [outer]
     for pid in descendants(outer.pid):
-        with suppress(ProcessLookupError):  # some end by themselves
+        with suppress(ProcessLookupError):  # short-lived process
             processes.append(Process.of(pid))
     assert len(processes) > 3
     return processes
 
 
-def test_killing_the_launching_process_ends_the_lab(home, meshproof, pytestconfig):
+def test_lab_stops_when_launcher_is_killed(home, meshproof, pytestconfig):
     launcher = subprocess.Popen(
         [sys.executable, "-c", LAUNCH_AND_WAIT, "orphaned"],
         cwd=pytestconfig.rootpath,
@@ -91,8 +91,8 @@ def test_killing_the_launching_process_ends_the_lab(home, meshproof, pytestconfi
     assert not (home / "labs" / "orphaned").exists()
 
 
-def test_killing_the_outer_process_ends_the_lab(home):
-    lab = start("beheaded")
+def test_lab_stops_when_unshare_is_killed(home):
+    lab = start("killed")
     processes = all_processes(lab)
 
     os.kill(lab.state.process.pid, signal.SIGKILL)
@@ -101,7 +101,7 @@ def test_killing_the_outer_process_ends_the_lab(home):
     state.remove(lab)
 
 
-def test_the_host_sees_nothing_of_a_lab(home):
+def test_host_network_is_unchanged(home):
     before = host_network()
     lab = start("invisible")
     try:
@@ -112,33 +112,35 @@ def test_the_host_sees_nothing_of_a_lab(home):
     assert not lab.folder.path.exists()
 
 
-def test_four_labs_stand_side_by_side(home, meshproof):
+def test_four_labs_run_concurrently(home, meshproof):
     labs = [start(name) for name in ("north", "east", "south", "west")]
     try:
         for lab in labs:
-            done = meshproof("lab", "exec", lab.state.name, "us-east-1/node-1", "--", "ping", "-c1", "-W2", "10.1.1.11")
-            assert done.returncode == 0
+            result = meshproof(
+                "lab", "exec", lab.state.name, "us-east-1/node-1", "--", "ping", "-c1", "-W2", "10.1.1.11"
+            )
+            assert result.returncode == 0
     finally:
         for lab in labs:
             state.remove(lab)
 
 
-def test_a_part_that_dies_takes_the_lab_with_it_and_is_named(home):
+def test_daemon_crash_fails_lab(home):
     lab = start("half")
-    parts = descendants(lab.container.pid)
-    victim = next(pid for pid in parts if b"lab.boot.agents" in Path(f"/proc/{pid}/cmdline").read_bytes())
+    pids = descendants(lab.container.pid)
+    agents_pid = next(pid for pid in pids if b"lab.boot.agents" in Path(f"/proc/{pid}/cmdline").read_bytes())
     processes = all_processes(lab)
 
-    os.kill(victim, signal.SIGKILL)
+    os.kill(agents_pid, signal.SIGKILL)
 
     assert_gone(processes)
     assert lab.stage == "failed"
-    with pytest.raises(state.ProvisionError, match="agents ended with SIGKILL"):
+    with pytest.raises(state.ProvisionError, match="agents exited with SIGKILL"):
         await_stage(lab, Stage.READY, progress=NoProgress())
     state.remove(lab)
 
 
-def test_up_stays_and_down_leaves_nothing(home, meshproof):
+def test_up_detaches_and_down_cleans_up(home, meshproof):
     up = meshproof("lab", "up", "lab:aws-calico", "--name", "kept", "--regions", "2", "--nodes", "2")
     assert up.returncode == 0, up.stderr
     lab = state.find_lab("kept")
@@ -151,17 +153,17 @@ def test_up_stays_and_down_leaves_nothing(home, meshproof):
     assert state.all_labs() == () or "kept" not in {each.state.name for each in state.all_labs()}
 
 
-def test_a_lab_that_is_only_claimed_cannot_be_entered_and_is_removed_with_its_launcher_alive(home, meshproof):
+def test_claimed_lab_can_be_removed_but_not_entered(home, meshproof):
     state.claim("claimed")
 
     entered = meshproof("lab", "exec", "claimed", "us-east-1/node-1", "--", "true")
     state.remove(state.find_lab("claimed"))
 
-    assert (entered.returncode, entered.stderr) == (4, "claimed: this lab is only just being started\n")
+    assert (entered.returncode, entered.stderr) == (4, "claimed: the lab is still starting\n")
     assert "claimed" not in {lab.state.name for lab in state.all_labs()}
 
 
-def test_a_half_written_state_is_no_lab(home, tmp_path):
+def test_truncated_state_is_ignored(home, tmp_path):
     folder = LabFolder(tmp_path)
     folder.state.write_text('{"name": "torn"')
 

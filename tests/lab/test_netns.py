@@ -1,30 +1,30 @@
-"""Namespaces and the commands in them, in a container that holds nothing else."""
+"""Creating and entering network namespaces, inside an empty container."""
 
 import pytest
 
 
-def test_a_namespace_has_a_name_for_ip_and_its_loopback_up(contained):
+def test_namespace_is_visible_to_ip_with_loopback_up(contained):
     assert "UNKNOWN" in contained("""
         netns.create("a")
         print(subprocess.check_output(["ip", "-n", "a", "-br", "link"], text=True))
     """)
 
 
-def test_the_thread_comes_back_even_after_an_error(contained):
+def test_inside_restores_namespace_on_error(contained):
     contained("""
-        here = os.readlink("/proc/thread-self/ns/net")
+        original = os.readlink("/proc/thread-self/ns/net")
         netns.create("a")
         try:
             with netns.inside("a"):
-                assert os.readlink("/proc/thread-self/ns/net") != here
+                assert os.readlink("/proc/thread-self/ns/net") != original
                 raise KeyError
         except KeyError:
             pass
-        assert os.readlink("/proc/thread-self/ns/net") == here
+        assert os.readlink("/proc/thread-self/ns/net") == original
     """)
 
 
-def test_a_socket_stays_where_it_was_made(contained):
+def test_socket_stays_in_its_namespace(contained):
     contained("""
         for name in "ab":
             netns.create(name)
@@ -34,7 +34,7 @@ def test_a_socket_stays_where_it_was_made(contained):
     """)
 
 
-def test_a_deleted_namespace_is_gone_and_a_second_of_the_same_name_is_refused(contained):
+def test_name_is_exclusive_until_deleted(contained):
     contained("""
         netns.create("a")
         try:
@@ -42,15 +42,15 @@ def test_a_deleted_namespace_is_gone_and_a_second_of_the_same_name_is_refused(co
         except FileExistsError as error:
             assert error.filename == "/run/netns/a"
         else:
-            raise AssertionError("made twice")
+            raise AssertionError("created twice")
         netns.delete("a")
         assert os.listdir(netns.NETNS_DIR) == []
         netns.create("a")
     """)
 
 
-def test_a_command_that_the_kernel_refuses_is_named_with_its_answer(contained):
-    said = contained("""
+def test_error_names_failed_command(contained):
+    output = contained("""
         netns.create("a")
         try:
             kernel.ip("a", ["link set lo up", "link add x type no-such-kind", "link set x up"])
@@ -58,13 +58,13 @@ def test_a_command_that_the_kernel_refuses_is_named_with_its_answer(contained):
             print(error)
     """)
 
-    assert said.startswith("in a: `ip link add x type no-such-kind` failed: ")
-    assert "Unknown device type" in said
+    assert output.startswith("in a: `ip link add x type no-such-kind` failed: ")
+    assert "Unknown device type" in output
 
 
 @pytest.mark.parametrize("name", ["", "..", "a/b"])
-def test_a_name_that_would_leave_the_folder_is_refused(name):
+def test_rejects_invalid_name(name):
     from lab.runtime import netns
 
-    with pytest.raises(ValueError, match="not a name"):
+    with pytest.raises(ValueError, match="invalid network namespace name"):
         netns.path(name)

@@ -1,7 +1,7 @@
-"""The kernel ends a partition by itself: no process has to survive for it."""
+"""A partition expires in the kernel, without any surviving process."""
 
 
-def test_the_rules_stop_matching_without_anybody_deleting_them(contained):
+def test_rules_expire_without_deletion(contained):
     output = contained("""
         from datetime import timedelta
         from analysis.core.fleet import OutageMode
@@ -9,11 +9,11 @@ def test_the_rules_stop_matching_without_anybody_deleting_them(contained):
         from provision.outages import OutageOrder
         from provision.outages.partition import ruleset
 
-        order = OutageOrder(OutageMode.ISOLATION, ("us-east-1",), timedelta(seconds=3))
+        request = OutageOrder(OutageMode.ISOLATION, ("us-east-1",), timedelta(seconds=3))
         subprocess.run("ip link set lo up && ip address add 10.1.1.10 dev lo", shell=True, check=True)
         listener = socket.create_server(("10.1.1.10", 80))
         client = socket.create_connection(listener.getsockname())
-        subprocess.run(["nft", "-f", "-"], input=ruleset(aws_calico("x").plan, order, "t"), text=True, check=True)
+        subprocess.run(["nft", "-f", "-"], input=ruleset(aws_calico("x").plan, request, "t"), text=True, check=True)
         client.send(b"retransmitted")
         print(listener.accept()[0].recv(99), flush=True)
         subprocess.run(["nft", "list", "chain", "ip", "t", "postrouting"], check=True)

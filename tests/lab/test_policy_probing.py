@@ -1,4 +1,4 @@
-"""Pods with the labels of roles, in a lab whose policy says what the plan means: what is done, and once it is away."""
+"""The policy observers against a lab whose policy matches the plan."""
 
 import pytest
 
@@ -15,8 +15,8 @@ from provision.provider import provider_for
 
 
 @pytest.fixture(scope="module")
-def placed(lab):
-    """The lab as the suites reach it, with its probe pods."""
+def deployed(lab):
+    """The mesh and its deployed probe pods."""
     environment = load_environment(lab.folder.environment)
     fleet = provider_for(environment).up(environment, folder=lab.folder.path, progress=NoProgress())
     mesh = Mesh(fleet, "policy")
@@ -28,41 +28,41 @@ def placed(lab):
 
 
 @pytest.fixture(scope="module")
-def enforcement(placed):
-    return observe("enforcement", *placed)
+def enforcement(deployed):
+    return observe("enforcement", *deployed)
 
 
-def test_what_must_pass_does_and_whatever_has_controls_does_not(enforcement):
+def test_allowed_flows_pass_and_denied_flows_drop(enforcement):
     assert {gap.parts for gap in enforcement.gaps} <= {("sctp",), (SHUT,)}
-    stopped = [trial for trial in enforcement.trials if trial.control is not None]
-    assert {trial.outcome for trial in stopped} == {ProbeOutcome.DROPPED}
-    assert {trial.control for trial in stopped} == {True}
-    assert True not in {trial.received for trial in stopped}
-    passing = [trial for trial in enforcement.trials if trial.control is None]
-    assert {trial.outcome for trial in passing} <= {ProbeOutcome.OPEN, ProbeOutcome.REFUSED}
+    denied = [trial for trial in enforcement.trials if trial.control is not None]
+    assert {trial.outcome for trial in denied} == {ProbeOutcome.DROPPED}
+    assert {trial.control for trial in denied} == {True}
+    assert True not in {trial.received for trial in denied}
+    allowed = [trial for trial in enforcement.trials if trial.control is None]
+    assert {trial.outcome for trial in allowed} <= {ProbeOutcome.OPEN, ProbeOutcome.REFUSED}
 
 
-def test_every_listener_behind_a_closed_door_was_alive(enforcement):
-    ours = [one for one in enforcement.participants if one.party in (Party.ROLE, Party.STRANGER)]
-    assert all(one.healthy and one.listening for one in ours)
+def test_pods_are_healthy_and_listening(enforcement):
+    pods = [item for item in enforcement.participants if item.party in (Party.ROLE, Party.STRANGER)]
+    assert all(item.healthy and item.listening for item in pods)
 
 
-def test_a_sweep_reaches_what_is_open_and_nothing_else(enforcement):
-    tcp = [swept for swept in enforcement.sweeps if swept.protocol == "TCP"]
-    assert {swept.reached for swept in tcp} == {(8080, 26257)}
-    assert all(not swept.reached for swept in enforcement.sweeps if swept.protocol == "UDP")
+def test_port_scan_reaches_only_allowed_ports(enforcement):
+    tcp = [scan for scan in enforcement.sweeps if scan.protocol == "TCP"]
+    assert {scan.reached for scan in tcp} == {(8080, 26257)}
+    assert all(not scan.reached for scan in enforcement.sweeps if scan.protocol == "UDP")
 
 
-def test_what_policy_says_is_all_read_and_taken_again_by_the_api(placed):
-    said = observe("policies", *placed)
-    assert not said.gaps
-    assert {one.region for one in said.objects if one.kind == "GlobalNetworkPolicy"} == set(placed[0].regions)
-    assert {(admission.accepted, admission.dropped) for admission in said.admissions} == {(True, ())}
-    assert {known.in_sync for known in said.remotes} == {True}
+def test_policies_are_read_and_pass_dry_run(deployed):
+    facts = observe("policies", *deployed)
+    assert not facts.gaps
+    assert {item.region for item in facts.objects if item.kind == "GlobalNetworkPolicy"} == set(deployed[0].regions)
+    assert {(admission.accepted, admission.dropped) for admission in facts.admissions} == {(True, ())}
+    assert {remote.in_sync for remote in facts.remotes} == {True}
 
 
-def test_a_temporary_policy_denies_until_it_is_deleted_and_no_other_policy_changes(placed):
-    mesh, probe_set = placed
+def test_temporary_policy_denies_until_deleted(deployed):
+    mesh, probe_set = deployed
     objects = observe("policies", mesh, probe_set).objects  # with their UIDs and resource versions
     removal = observe_removal(mesh, probe_set, Cuts())
     assert {trial.outcome for trial in (*removal.before, *removal.after)} == {ProbeOutcome.OPEN}
@@ -70,8 +70,8 @@ def test_a_temporary_policy_denies_until_it_is_deleted_and_no_other_policy_chang
     assert observe("policies", mesh, probe_set).objects == objects
 
 
-def test_nobody_is_left_behind(placed):
-    mesh, _ = placed
+def test_pods_are_deleted_afterwards(deployed):
+    mesh, _ = deployed
     for region in mesh.regions:
         labels = f"{deploy.ROLE}=policy"
         pods = mesh.cluster(region).items(f"/api/v1/namespaces/{mesh.fleet.probe_namespace}/pods", labelSelector=labels)

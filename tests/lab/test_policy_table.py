@@ -1,4 +1,4 @@
-"""The policy table of a node, in the kernel: two pods here, a third one behind a router, and what gets through."""
+"""A node's nftables policy table in the kernel, with two local pods and one routed remote pod."""
 
 from ipaddress import IPv4Address, IPv4Network
 
@@ -7,9 +7,9 @@ import pytest
 from lab.policy.rules import Action, Chain, Match, PolicedPod, Rule
 from lab.policy.table import policy_table
 
-ROOM = """
+SETUP = """
 from contextlib import closing
-PODS = {"here": "10.0.1.1", "beside": "10.0.1.2", "far": "10.0.2.1"}
+PODS = {"target": "10.0.1.1", "local": "10.0.1.2", "remote": "10.0.2.1"}
 netns.create("node")
 for number, (pod, address) in enumerate(PODS.items()):
     netns.create(pod)
@@ -20,8 +20,8 @@ for number, (pod, address) in enumerate(PODS.items()):
 with netns.inside("node"):
     open("/proc/sys/net/ipv4/ip_forward", "w").write("1")
 
-def listen(where, port):
-    with netns.inside(where):
+def listen(namespace, port):
+    with netns.inside(namespace):
         return socket.create_server(("0.0.0.0", port))
 
 def connect(source, address, port):
@@ -30,15 +30,15 @@ def connect(source, address, port):
     client.connect((address, port))
     return client
 
-def opens(source, address, port):
+def tcp_connects(source, address, port):
     try:
         connect(source, address, port).close()
     except TimeoutError:
         return False
     return True
 
-def says(source, address, port):
-    with netns.inside(where := next(pod for pod, own in PODS.items() if own == address)):
+def udp_arrives(source, address, port):
+    with netns.inside(namespace := next(pod for pod, pod_ip in PODS.items() if pod_ip == address)):
         server = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     client = netns.open_socket(source, socket.AF_INET, socket.SOCK_DGRAM)
     with server, client:
@@ -51,19 +51,19 @@ def says(source, address, port):
             return False
         return True
 
-def counted(words):
+def packet_count(comment):
     text = subprocess.check_output(netns.command("node", ["nft", "list", "table", "ip", "calico-policy"]), text=True)
-    line = next(line for line in text.splitlines() if words in line)
+    line = next(line for line in text.splitlines() if comment in line)
     return int(line.split("packets ")[1].split()[0])
 """
 
-NOBODY = Chain(())
-FAR = frozenset({IPv4Network("10.0.2.0/24")})
-BESIDE = frozenset({IPv4Network("10.0.1.2/32")})
+DENY_ALL = Chain(())
+REMOTE = frozenset({IPv4Network("10.0.2.0/24")})
+LOCAL = frozenset({IPv4Network("10.0.1.2/32")})
 
 
-def _pod(name="here", *, ingress=None, egress=None):
-    addresses = {"here": "10.0.1.1", "beside": "10.0.1.2"}
+def _pod(name="target", *, ingress=None, egress=None):
+    addresses = {"target": "10.0.1.1", "local": "10.0.1.2"}
     return PolicedPod(f"to-{name}", IPv4Address(addresses[name]), ingress, egress)
 
 
@@ -72,110 +72,113 @@ def _allowing(**match):
 
 
 @pytest.fixture
-def room(contained):
+def run_on_node(contained):
     """Load the table of these pods into the node, and run a script there."""
 
     def run(script, *pods, **options):
         load = f'kernel.load_rules("node", "ip calico-policy", {policy_table("ip calico-policy", pods, **options)!r})\n'
-        return contained(ROOM + load + script)
+        return contained(SETUP + load + script)
 
     return run
 
 
-def test_what_no_rule_allows_is_dropped_in_either_direction(room):
-    room(
+def test_default_deny_in_both_directions(run_on_node):
+    run_on_node(
         """
-with listen("here", 80), listen("far", 80):
-    assert not opens("far", PODS["here"], 80)
-    assert not opens("here", PODS["far"], 80)
-    assert counted("no rule allows it") == 1
+with listen("target", 80), listen("remote", 80):
+    assert not tcp_connects("remote", PODS["target"], 80)
+    assert not tcp_connects("target", PODS["remote"], 80)
+    assert packet_count("no rule allows it") == 1
 """,
-        _pod(ingress=NOBODY, egress=NOBODY),
+        _pod(ingress=DENY_ALL, egress=DENY_ALL),
     )
 
 
-def test_a_rule_lets_in_its_peers_on_its_ports_with_its_protocol(room):
-    room(
+def test_rule_matches_peer_port_and_protocol(run_on_node):
+    run_on_node(
         """
-with listen("here", 80), listen("here", 81):
-    assert opens("far", PODS["here"], 80)
-    assert not opens("far", PODS["here"], 81)
-    assert not opens("beside", PODS["here"], 80)
-    assert not says("far", PODS["here"], 80)
-    assert counted("gnp/some-policy") == 1
+with listen("target", 80), listen("target", 81):
+    assert tcp_connects("remote", PODS["target"], 80)
+    assert not tcp_connects("remote", PODS["target"], 81)
+    assert not tcp_connects("local", PODS["target"], 80)
+    assert not udp_arrives("remote", PODS["target"], 80)
+    assert packet_count("gnp/some-policy") == 1
 """,
-        _pod(ingress=_allowing(peers=FAR, protocol="tcp", ports=((80, 80),))),
+        _pod(ingress=_allowing(peers=REMOTE, protocol="tcp", ports=((80, 80),))),
     )
 
 
-def test_both_ends_on_one_node_must_allow(room):
-    room(
+def test_same_node_traffic_needs_egress_and_ingress(run_on_node):
+    run_on_node(
         """
-with listen("here", 80), listen("beside", 80):
-    assert not opens("here", PODS["beside"], 80)
-    assert opens("beside", PODS["here"], 80)
+with listen("target", 80), listen("local", 80):
+    assert not tcp_connects("target", PODS["local"], 80)
+    assert tcp_connects("local", PODS["target"], 80)
 """,
-        _pod(egress=_allowing(peers=BESIDE), ingress=_allowing(peers=BESIDE)),
-        _pod("beside", egress=_allowing(), ingress=NOBODY),
+        _pod(egress=_allowing(peers=LOCAL), ingress=_allowing(peers=LOCAL)),
+        _pod("local", egress=_allowing(), ingress=DENY_ALL),
     )
 
 
-def test_the_node_reaches_its_own_pods_whatever_is_denied(room):
-    room('with listen("here", 80): assert opens("node", PODS["here"], 80)', _pod(ingress=NOBODY, egress=NOBODY))
+def test_node_always_reaches_local_pods(run_on_node):
+    run_on_node(
+        'with listen("target", 80): assert tcp_connects("node", PODS["target"], 80)',
+        _pod(ingress=DENY_ALL, egress=DENY_ALL),
+    )
 
 
-def test_a_pod_meets_its_egress_rules_on_the_way_to_its_own_node(room):
-    room('with listen("node", 80): assert not opens("here", "10.0.9.1", 80)', _pod(egress=NOBODY))
+def test_egress_rules_apply_to_own_node(run_on_node):
+    run_on_node('with listen("node", 80): assert not tcp_connects("target", "10.0.9.1", 80)', _pod(egress=DENY_ALL))
 
 
-def test_a_node_may_be_closed_to_its_pods(room):
-    room(
+def test_pod_to_host_drop(run_on_node):
+    run_on_node(
         """
 with listen("node", 80):
-    assert not opens("here", "10.0.9.1", 80)
-    assert opens("beside", "10.0.10.1", 80)
+    assert not tcp_connects("target", "10.0.9.1", 80)
+    assert tcp_connects("local", "10.0.10.1", 80)
 """,
         _pod(),
         to_own_node=Action.DROP,
     )
 
 
-def test_an_established_connection_goes_on_under_new_rules(room):
-    room(
+def test_established_connection_survives_reload(run_on_node):
+    run_on_node(
         """
 kernel.load_rules("node", "ip calico-policy", "table ip calico-policy { chain forward { "
                   "type filter hook forward priority 0; ct state established accept; }; }")
-with listen("here", 80) as server, closing(connect("far", PODS["here"], 80)) as client:
+with listen("target", 80) as server, closing(connect("remote", PODS["target"], 80)) as client:
     accepted, _ = server.accept()
     kernel.load_rules("node", "ip calico-policy", TABLE)
     client.send(b"still there")
     accepted.settimeout(1)
     assert accepted.recv(20) == b"still there"
-    assert not opens("far", PODS["here"], 80)
-""".replace("TABLE", repr(policy_table("ip calico-policy", [_pod(ingress=NOBODY)]))),
+    assert not tcp_connects("remote", PODS["target"], 80)
+""".replace("TABLE", repr(policy_table("ip calico-policy", [_pod(ingress=DENY_ALL)]))),
     )
 
 
-def test_what_is_passed_on_is_for_the_next_chain_to_decide(room):
-    last = Chain((Rule(Action.ACCEPT, Match(peers=BESIDE)),))
+def test_pass_continues_in_next_chain(run_on_node):
+    last = Chain((Rule(Action.ACCEPT, Match(peers=LOCAL)),))
     middle = Chain((Rule(Action.DROP, Match(ports=((81, 81),))),), Action.PASS, last)
     first = Chain((Rule(Action.PASS, Match(ports=((80, 81),))),), then=middle)
-    room(
+    run_on_node(
         """
-with listen("here", 80), listen("here", 81), listen("here", 82):
-    assert opens("beside", PODS["here"], 80)
-    assert not opens("beside", PODS["here"], 81)
-    assert not opens("beside", PODS["here"], 82)
-    assert not opens("far", PODS["here"], 80)
+with listen("target", 80), listen("target", 81), listen("target", 82):
+    assert tcp_connects("local", PODS["target"], 80)
+    assert not tcp_connects("local", PODS["target"], 81)
+    assert not tcp_connects("local", PODS["target"], 82)
+    assert not tcp_connects("remote", PODS["target"], 80)
 """,
         _pod(ingress=first),
     )
 
 
-def test_every_way_to_match_is_one_that_nft_reads(room):
+def test_nft_accepts_all_match_fields(run_on_node):
     match = Match(
         peers=frozenset({IPv4Network("10.0.0.0/8"), IPv4Network("10.1.0.0/16"), IPv4Network("10.0.1.2/32")}),
-        not_peers=FAR,
+        not_peers=REMOTE,
         not_protocol="udp",
         ports=((80, 90), (85, 100), (443, 443)),
         not_ports=((81, 81),),
@@ -183,19 +186,19 @@ def test_every_way_to_match_is_one_that_nft_reads(room):
     )
     ping = Match(protocol="icmp", icmp_type=8, icmp_code=0)
     by_number = Match(protocol="132", ports=((80, 80),))
-    nobody = Match(peers=frozenset())
-    rules = tuple(Rule(Action.ACCEPT, each, 'a "quoted" name ' * 20) for each in (match, ping, by_number, nobody))
-    room(
+    no_peers = Match(peers=frozenset())
+    rules = tuple(Rule(Action.ACCEPT, each, 'a "quoted" name ' * 20) for each in (match, ping, by_number, no_peers))
+    run_on_node(
         """
-with listen("here", 80), listen("here", 81), listen("here", 100):
-    assert opens("beside", PODS["here"], 80) and opens("beside", PODS["here"], 100)
-    assert not opens("beside", PODS["here"], 81)
-    assert not opens("far", PODS["here"], 80)
-    assert not says("beside", PODS["here"], 80)
+with listen("target", 80), listen("target", 81), listen("target", 100):
+    assert tcp_connects("local", PODS["target"], 80) and tcp_connects("local", PODS["target"], 100)
+    assert not tcp_connects("local", PODS["target"], 81)
+    assert not tcp_connects("remote", PODS["target"], 80)
+    assert not udp_arrives("local", PODS["target"], 80)
 """,
         _pod(ingress=Chain(rules)),
     )
 
 
-def test_a_node_without_policed_pods_has_no_hooks():
+def test_no_hooks_without_policies():
     assert policy_table("ip calico-policy", [_pod()]) == "table ip calico-policy {\n}\n"

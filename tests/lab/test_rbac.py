@@ -1,4 +1,4 @@
-"""The generated RBAC manifest in a cluster that enforces it: nothing in it is spare, and what is missing is named."""
+"""The generated RBAC manifest is sufficient and minimal, and preflight reports any missing permission."""
 
 from dataclasses import replace
 from itertools import product
@@ -47,28 +47,28 @@ ROLES = {
 
 @pytest.fixture(scope="module")
 def verifier(lab):
-    """One region of the shared lab, as the suites reach it."""
+    """One region of the shared lab, accessed as the verifier."""
     environment = load_environment(lab.folder.environment)
     fleet = provider_for(environment).up(environment, folder=lab.folder.path, progress=NoProgress())
     capabilities = fleet.capabilities | {Capability.DATABASE}
-    mesh = Mesh(replace(fleet, clusters=(fleet.cluster(REGION),), capabilities=capabilities), "rights")
+    mesh = Mesh(replace(fleet, clusters=(fleet.cluster(REGION),), capabilities=capabilities), "rbac")
     yield mesh
     mesh.close()
 
 
 def without(role, rule):
-    """The role with everything that it grants but the one thing that the rule asks for."""
-    asked = (rule.group, rule.resource, rule.verb)
+    """Return the role without the rule's permission."""
+    removed = (rule.group, rule.resource, rule.verb)
     kept = [
         {"apiGroups": [group], "resources": [resource], "verbs": [verb]}
         for granted in role["rules"]
         for group, resource, verb in product(granted["apiGroups"], granted["resources"], granted["verbs"])
-        if (group, resource, verb) != asked
+        if (group, resource, verb) != removed
     ]
     return role | {"rules": kept}
 
 
-def test_the_shipped_roles_are_enough(verifier):
+def test_generated_roles_are_sufficient(verifier):
     preflight.check(verifier)
 
 
@@ -77,14 +77,14 @@ def test_the_shipped_roles_are_enough(verifier):
     [(name, rule) for name, rules in ROLES.items() for rule in rules if rule.group != CALICO_GROUPS[1]],
     ids=str,
 )
-def test_a_rule_less_is_named_before_anything_is_made(lab, verifier, name, rule):
+def test_preflight_reports_missing_rule(lab, verifier, name, rule):
     kind = f"namespaces/{rule.namespace}/roles" if rule.namespace else "clusterroles"
     path = f"{RBAC}/{kind}/meshproof-{name}"
     control = LabControl(lab.state.name)
     role = control.get(REGION, path)
     control.replace(REGION, path, without(role, rule))
     try:
-        if rule.resource == "selfsubjectaccessreviews":  # every user of a cluster may ask what is allowed to them
+        if rule.resource == "selfsubjectaccessreviews":  # granted to every authenticated user
             preflight.check(verifier)
         else:
             with pytest.raises(MissingPermissions) as caught:

@@ -1,4 +1,4 @@
-"""A lab on Kubernetes' own API server: what is said of it, whose rules apply, and how it ends."""
+"""A lab on a real kube-apiserver: reported version, RBAC and failure handling."""
 
 import json
 import os
@@ -23,10 +23,10 @@ PROFILE = profile_of(aws_calico("any"))
 
 @pytest.fixture(scope="module")
 def assets(request):
-    found = find_assets(request.config.getoption(KUBE_ASSETS_OPTION))
-    if found is None:
-        pytest.skip(f"needs kube-apiserver and etcd: {KUBE_ASSETS_VARIABLE} or {KUBE_ASSETS_OPTION} names them")
-    return found
+    binaries = find_assets(request.config.getoption(KUBE_ASSETS_OPTION))
+    if binaries is None:
+        pytest.skip(f"needs kube-apiserver and etcd: set {KUBE_ASSETS_VARIABLE} or {KUBE_ASSETS_OPTION}")
+    return binaries
 
 
 @pytest.fixture(scope="module")
@@ -47,17 +47,17 @@ def api(kubeconfig):
     return client.ApiClient(settings)
 
 
-def test_reports_say_which_server_it_was(real, assets):
-    told = dict(stand_ins(PROFILE, real.state.api_server))["kubernetes"]
+def test_reports_real_server_version(real, assets):
+    description = dict(stand_ins(PROFILE, real.state.api_server))["kubernetes"]
     version = client.VersionApi(api(real.folder.admin_kubeconfig)).get_code().git_version
-    assert told.startswith(f"kube-apiserver {version} and etcd {assets.etcd}")
+    assert description.startswith(f"kube-apiserver {version} and etcd {assets.etcd}")
 
 
-def test_a_lab_of_our_own_says_so_too():
+def test_reports_simulated_server():
     assert "own API server" in dict(stand_ins(PROFILE, ""))["kubernetes"]
 
 
-def test_the_verifier_reads_no_secret_there_either(real):
+def test_verifier_cannot_list_secrets(real):
     core = client.CoreV1Api(api(real.folder.verifier_kubeconfig))
     assert core.list_node().items
     with pytest.raises(client.ApiException) as caught:
@@ -65,8 +65,8 @@ def test_the_verifier_reads_no_secret_there_either(real):
     assert json.loads(caught.value.body)["reason"] == "Forbidden"
 
 
-def test_the_lab_ends_with_its_api_server_and_says_why(real):
-    """The last test of this module: nothing is left of the lab after it."""
+def test_lab_fails_when_api_server_exits(real):
+    """Must run last: it stops the module's lab."""
     kill = ["sh", "-c", "kill $(pidof -s kube-apiserver)"]
     subprocess.run(Entry(real).into_container(kill), check=True, env=environment())
     await_stage(real, Stage.FAILED, progress=NoProgress())

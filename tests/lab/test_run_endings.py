@@ -1,4 +1,4 @@
-"""However a run of the suites ends, its lab ends with it."""
+"""An ephemeral lab stops when its pytest run is terminated or killed."""
 
 import os
 import shutil
@@ -18,7 +18,7 @@ PROJECT = Path(__file__).parents[2]
 
 @pytest.fixture
 def small_run(home, tmp_path):
-    """Begin to verify a small lab of one's own, in a copy of the project's suites; gives back the process."""
+    """A pytest process that runs a copy of the suites against a small ephemeral lab."""
     for name in ("conftest.py", "pytest.ini"):
         shutil.copy(PROJECT / name, tmp_path / name)
     shutil.copytree(PROJECT / "suites", tmp_path / "suites")
@@ -38,19 +38,19 @@ def small_run(home, tmp_path):
         process.kill()
 
 
-@pytest.mark.parametrize(("ending", "exit_code"), [(signal.SIGTERM, 2), (signal.SIGKILL, -signal.SIGKILL)])
-def test_a_run_that_is_ended_takes_its_lab_with_it(small_run, tmp_path, ending, exit_code):
+@pytest.mark.parametrize(("signum", "exit_code"), [(signal.SIGTERM, 2), (signal.SIGKILL, -signal.SIGKILL)])
+def test_lab_stops_with_run(small_run, tmp_path, signum, exit_code):
     for line in small_run.stdout:
         if line.startswith("small is up after"):
             break
     assert _processes_of(tmp_path / "reports")
 
-    small_run.send_signal(ending)
+    small_run.send_signal(signum)
 
     small_run.communicate()
     assert small_run.returncode == exit_code
     assert _in_the_end(tmp_path / "reports") == []
-    if ending != signal.SIGKILL:
+    if signum != signal.SIGKILL:
         assert (tmp_path / "reports" / "latest" / "compliance.json").is_file()
 
 
@@ -65,12 +65,12 @@ def _in_the_end(reports):
 
 
 def _processes_of(reports):
-    """Command lines that name a folder of the run: the lab's processes do."""
-    found = []
+    """Return the command lines that mention the reports directory, as those of the lab do."""
+    commands = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
             with suppress(OSError):
                 command = (entry / "cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace")
                 if f"{reports}/" in command:
-                    found.append(command)
-    return found
+                    commands.append(command)
+    return commands

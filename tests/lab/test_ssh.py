@@ -1,4 +1,4 @@
-"""SSH on the nodes: a client that checks the host key gets in with the lab's key, and nobody else does."""
+"""SSH to simulated nodes: sessions, host key verification and client authentication."""
 
 import json
 import subprocess
@@ -17,9 +17,9 @@ import asyncssh
 
 async def main(host, source, known_hosts, keys, command, terminal):
     options = {"known_hosts": known_hosts, "client_keys": keys, "config": []}
-    async with asyncssh.connect(host, username="ubuntu", local_addr=(source, 0), **options) as there:
-        done = await there.run(command, input="from here", term_type=terminal)
-        return {"code": done.exit_status, "out": done.stdout, "err": done.stderr}
+    async with asyncssh.connect(host, username="ubuntu", local_addr=(source, 0), **options) as connection:
+        result = await connection.run(command, input="from here", term_type=terminal)
+        return {"code": result.exit_status, "out": result.stdout, "err": result.stderr}
 
 try:
     print(json.dumps(asyncio.run(main(*json.loads(sys.argv[1])))))
@@ -29,11 +29,9 @@ except asyncssh.Error as error:
 
 
 HOST = "198.18.1.11"
-UNTIL_IT_LISTENS = {"stop": stop_after_delay(30), "wait": wait_fixed(0.05), "reraise": True}
 
 
-def foreign_key(file):
-    """A key that the lab has never heard of."""
+def untrusted_key(file):
     key = asyncssh.generate_private_key("ssh-ed25519")
     key.write_private_key(file)
     file.chmod(0o600)
@@ -42,7 +40,7 @@ def foreign_key(file):
 
 @pytest.fixture(scope="module")
 def keys(lab):
-    """Where the lab keeps what a client needs; the server is the last part of a lab to come up."""
+    """The lab's SSH directory, once the server (which starts last) is listening."""
 
     @retry(
         stop=stop_after_delay(30), wait=wait_fixed(0.05), retry=retry_if_exception_type(AssertionError), reraise=True
@@ -57,42 +55,42 @@ def keys(lab):
 
 @pytest.fixture
 def ssh(at, keys):
-    """Run a command over SSH, as the operator would: from the internet, at the node's public address."""
+    """Run a command over SSH from the administrator's address to the node's public address."""
 
     def run(command, *, key=keys / "id_ed25519", known_hosts=keys / "known_hosts", terminal=None):
-        asked = [HOST, str(OPERATOR), str(known_hosts), [str(key)], command, terminal]
-        done = at("internet", sys.executable, "-c", CLIENT, json.dumps(asked))
-        assert done.returncode == 0, done.stderr
-        return json.loads(done.stdout)
+        arguments = [HOST, str(OPERATOR), str(known_hosts), [str(key)], command, terminal]
+        result = at("internet", sys.executable, "-c", CLIENT, json.dumps(arguments))
+        assert result.returncode == 0, result.stderr
+        return json.loads(result.stdout)
 
     return run
 
 
-def test_a_command_runs_on_the_node_with_its_streams_and_exit_code(ssh):
-    done = ssh("cat; hostname -I; echo aside >&2; exit 3")
+def test_passes_streams_and_exit_code(ssh):
+    result = ssh("cat; hostname -I; echo aside >&2; exit 3")
 
-    assert done["code"] == 3
-    assert done["out"].startswith("from here")
-    assert "10.1.1.11" in done["out"]
-    assert done["err"] == "aside\n"
+    assert result["code"] == 3
+    assert result["out"].startswith("from here")
+    assert "10.1.1.11" in result["out"]
+    assert result["err"] == "aside\n"
 
 
-def test_a_command_may_have_a_terminal(ssh):
+def test_allocates_terminal(ssh):
     assert "/dev/pts/" in ssh("tty", terminal="xterm")["out"]
 
 
-def test_the_host_key_is_checked(ssh, keys, tmp_path):
+def test_wrong_host_key_fails_verification(ssh, keys, tmp_path):
     other = tmp_path / "known_hosts"
-    other.write_text(f"{HOST} {foreign_key(tmp_path / 'key').export_public_key().decode()}")
+    other.write_text(f"{HOST} {untrusted_key(tmp_path / 'key').export_public_key().decode()}")
 
     assert ssh("true", known_hosts=other) == {"refused": "HostKeyNotVerifiable"}
 
 
-def test_another_key_does_not_open(ssh, tmp_path):
-    foreign_key(tmp_path / "key")
+def test_rejects_unknown_client_key(ssh, tmp_path):
+    untrusted_key(tmp_path / "key")
 
     assert ssh("true", key=tmp_path / "key") == {"refused": "PermissionDenied"}
 
 
-def test_the_client_key_is_its_owners_alone(keys):
+def test_client_key_is_private(keys):
     assert (keys / "id_ed25519").stat().st_mode & 0o077 == 0

@@ -1,4 +1,4 @@
-"""Doors on loopback that come out in a region of a lab, and what they leave behind there."""
+"""Port forwarding from the host's loopback through a probe pod, and its cleanup."""
 
 import socket
 import ssl
@@ -17,7 +17,7 @@ from provision.provider import provider_for
 EAST, WEST = "us-east-1", "us-east-2"
 API = "kubernetes.default.svc.cluster.local"
 RELAYS = "import glob;print(sum(b'os._exit(1)' in open(p,'rb').read() for p in glob.glob('/proc/[0-9]*/cmdline')) - 1)"
-"""Counts the relays among a pod's processes; this one has the words in its command as well."""
+"""Counts a pod's relay processes, minus this command, which matches its own pattern."""
 
 
 @pytest.fixture(scope="module")
@@ -43,37 +43,37 @@ def tunnels(mesh, probes):
     tunnels.close()
 
 
-def test_a_door_leads_to_a_name_of_its_region_and_to_whom_it_names(mesh, tunnels):
+def test_forwards_to_service_in_selected_region(mesh, tunnels):
     for region in (EAST, WEST):
-        trust = ssl.create_default_context(cadata=mesh.cluster(region).authorities)
+        context = ssl.create_default_context(cadata=mesh.cluster(region).authorities)
         with (
-            socket.create_connection(tunnels.door(region, API, 443), 20) as near,
-            trust.wrap_socket(near, server_hostname=API) as secured,
+            socket.create_connection(tunnels.door(region, API, 443), 20) as connection,
+            context.wrap_socket(connection, server_hostname=API) as tls,
         ):
-            assert secured.getpeercert()
+            assert tls.getpeercert()
         assert tunnels.last_problem(region, API, 443) == ""
 
 
-def test_a_door_crosses_regions(probes, tunnels):
+def test_forwards_across_regions(probes, tunnels):
     remote = next(pod for pod in probes.on_pods() if pod.region == WEST)
-    door = tunnels.door(EAST, str(remote.address), remote.sink_port)
-    with socket.create_connection(door, 20) as near:
-        near.sendall(b"some bytes")
-        near.shutdown(socket.SHUT_WR)
-        near.settimeout(20)
-        while near.recv(1000):
+    endpoint = tunnels.door(EAST, str(remote.address), remote.sink_port)
+    with socket.create_connection(endpoint, 20) as connection:
+        connection.sendall(b"some bytes")
+        connection.shutdown(socket.SHUT_WR)
+        connection.settimeout(20)
+        while connection.recv(1000):
             pass
     assert tunnels.last_problem(EAST, str(remote.address), remote.sink_port) == ""
 
 
-def test_a_refusal_in_the_region_is_told_here(probes, tunnels):
-    own = next(pod for pod in probes.on_pods() if pod.region == EAST)
-    with socket.create_connection(tunnels.door(EAST, str(own.address), 1), 20) as near:
-        assert near.recv(1) == b""
-    assert tunnels.last_problem(EAST, str(own.address), 1) == "Connection refused"
+def test_reports_connection_refused(probes, tunnels):
+    local = next(pod for pod in probes.on_pods() if pod.region == EAST)
+    with socket.create_connection(tunnels.door(EAST, str(local.address), 1), 20) as connection:
+        assert connection.recv(1) == b""
+    assert tunnels.last_problem(EAST, str(local.address), 1) == "Connection refused"
 
 
-def test_nothing_stays_in_the_pod(mesh, probes):
+def test_relay_exits_on_close(mesh, probes):
     pods = [pod for pod in probes.on_pods() if pod.region == EAST]
 
     @retry(stop=stop_after_delay(20), wait=wait_fixed(0.2), reraise=True)
@@ -88,7 +88,6 @@ def test_nothing_stays_in_the_pod(mesh, probes):
 
 
 def count(mesh, pod):
-    """Relays that run in that pod."""
     command = ["python3", "-c", RELAYS]
-    done = mesh.cluster(pod.region).exec(pod.namespace, pod.name, command, within=timedelta(seconds=20))
-    return int(done.stdout)
+    result = mesh.cluster(pod.region).exec(pod.namespace, pod.name, command, within=timedelta(seconds=20))
+    return int(result.stdout)

@@ -22,16 +22,16 @@ NOBODY = 65534
 
 
 def copy_dependencies(package, extras, site):
-    """Copy what the package declares, recursively, from this environment, so that no package index is needed."""
-    for needed in map(Requirement, package.requires or ()):
-        if needed.marker is None or any(needed.marker.evaluate({"extra": extra}) for extra in ("", *extras)):
-            found = distribution(needed.name)
-            assert found.version in needed.specifier, needed
-            for file in found.files:
+    """Copy the package's dependencies recursively from this environment, so that no package index is needed."""
+    for requirement in map(Requirement, package.requires or ()):
+        if requirement.marker is None or any(requirement.marker.evaluate({"extra": extra}) for extra in ("", *extras)):
+            dependency = distribution(requirement.name)
+            assert dependency.version in requirement.specifier, requirement
+            for file in dependency.files:
                 if ".." not in file.parts and file.locate().exists() and not (site / file).exists():
                     (site / file).parent.mkdir(parents=True, exist_ok=True)
                     shutil.copy2(file.locate(), site / file)
-            copy_dependencies(found, needed.extras, site)
+            copy_dependencies(dependency, requirement.extras, site)
 
 
 @pytest.fixture
@@ -50,11 +50,11 @@ def folder():
 
 
 def test_validate_replay_and_attach(lab, folder):
-    described = yaml.safe_load(lab.folder.environment.read_text())
-    shutil.copy(lab.folder.path / described["kubeconfig"], folder / "kubeconfig")
-    described = {key: value for key, value in described.items() if key not in ("provider", "ssh", "outside")}
-    described |= {"kubeconfig": "kubeconfig", "probes": {"capture": True}}
-    (folder / "prod.yaml").write_text(yaml.safe_dump(described))
+    document = yaml.safe_load(lab.folder.environment.read_text())
+    shutil.copy(lab.folder.path / document["kubeconfig"], folder / "kubeconfig")
+    document = {key: value for key, value in document.items() if key not in ("provider", "ssh", "outside")}
+    document |= {"kubeconfig": "kubeconfig", "probes": {"capture": True}}
+    (folder / "prod.yaml").write_text(yaml.safe_dump(document))
     shutil.copy(ROOT / "environments/provision-aws.yaml", folder)
     for name in ("conftest.py", "analysis.py"):
         (folder / name).write_text("raise SystemExit('imported from the working directory')")
@@ -66,9 +66,9 @@ def test_validate_replay_and_attach(lab, folder):
     def meshproof(line, code=0):
         variables = {"PATH": str(folder / "venv/bin"), "HOME": str(folder)}
         command = ["meshproof", *line.split()]
-        done = subprocess.run(command, cwd=folder, env=variables, capture_output=True, text=True, **user)
-        assert done.returncode == code, done.stdout + done.stderr
-        return done.stdout + done.stderr
+        result = subprocess.run(command, cwd=folder, env=variables, capture_output=True, text=True, **user)
+        assert result.returncode == code, result.stdout + result.stderr
+        return result.stdout + result.stderr
 
     def verdicts(reports):
         report = json.loads((folder / reports / "latest/compliance.json").read_text())
@@ -80,10 +80,10 @@ def test_validate_replay_and_attach(lab, folder):
     assert "meshproof[lab]" in meshproof("lab list", 4)
     assert "meshproof[lab]" in meshproof("run lab", 4)
 
-    wanted = dict.fromkeys(("NET-ADDR-003", "NET-POD-001", "MESH-CP-002"), "met")
-    selection = " ".join(f"--requirement {each}" for each in wanted)
+    expected = dict.fromkeys(("NET-ADDR-003", "NET-POD-001", "MESH-CP-002"), "met")
+    selection = " ".join(f"--requirement {each}" for each in expected)
     meshproof(f"run prod.yaml -n 1 --record today {selection}")
-    assert verdicts("reports") == wanted
+    assert verdicts("reports") == expected
     assert "meshproof[capture]" in meshproof(f"replay today --reports again {selection} --requirement NET-MTU-004", 11)
-    assert verdicts("again") == wanted | {"NET-MTU-004": "not-tested"}
+    assert verdicts("again") == expected | {"NET-MTU-004": "not-tested"}
     assert set(folder.glob("venv/lib/*/site-packages/meshproof/**/*")) == installed

@@ -1,4 +1,4 @@
-"""A seeded lab, read the way the Calico stand-in reads it."""
+"""A lab topology, its initial objects and their parsed Calico resources."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def lab() -> LabTopology:
 
 @pytest.fixture(scope="session")
 def seeded(lab):
-    """The seed of each region."""
+    """The initial objects by region."""
     return {region.name: seed.objects(lab, region) for region in lab.regions}
 
 
@@ -40,17 +40,17 @@ def all_nodes(clusters):
 
 
 def calico_cluster(objects) -> CalicoCluster:
-    def of(kind):
+    def of_kind(kind):
         return [obj for obj in objects if obj["kind"] == kind]
 
-    def refuse(error):
+    def reraise(error):
         raise error
 
     return CalicoCluster(
-        nodes=read_all(read_node, of("Node"), refuse),
-        pools=read_all(read_pool, of("IPPool"), refuse),
-        bgp=read_bgp_configuration(of("BGPConfiguration")[0]),
-        peers=read_all(read_bgp_peer, of("BGPPeer"), refuse),
-        blocks=read_all(read_block_affinity, of("BlockAffinity"), refuse),
-        felix=read_felix_configuration(of("FelixConfiguration")[0]),
+        nodes=read_all(read_node, of_kind("Node"), reraise),
+        pools=read_all(read_pool, of_kind("IPPool"), reraise),
+        bgp=read_bgp_configuration(of_kind("BGPConfiguration")[0]),
+        peers=read_all(read_bgp_peer, of_kind("BGPPeer"), reraise),
+        blocks=read_all(read_block_affinity, of_kind("BlockAffinity"), reraise),
+        felix=read_felix_configuration(of_kind("FelixConfiguration")[0]),
     )

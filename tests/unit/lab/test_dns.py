@@ -1,4 +1,4 @@
-"""From Services and a Corefile to what the DNS server is told."""
+"""The translation of a Corefile and Services into PowerDNS Recursor's configuration."""
 
 from ipaddress import IPv4Address
 
@@ -34,7 +34,7 @@ def corefile(seeded, region):
     return config_map["data"]["Corefile"]
 
 
-def test_the_other_regions_zones_are_forwarded_to_their_dns_addresses(seeded):
+def test_forwards_remote_zones(seeded):
     translation = translated(corefile(seeded, "us-east-1"))
     assert translation.forwarded == {
         ".": (OUTSIDE,),
@@ -44,17 +44,17 @@ def test_the_other_regions_zones_are_forwarded_to_their_dns_addresses(seeded):
     assert not translation.unanswered
 
 
-def test_the_own_zone_is_answered_and_kept_as_long_as_the_corefile_says(seeded):
+def test_local_zone_ttl(seeded):
     assert translated(corefile(seeded, "us-east-2")).local == {"cluster.local": 2}
     assert translated(ROOT).local == {"cluster.local": 7}
 
 
-def test_answers_of_others_are_kept_as_long_as_their_zones_say():
+def test_cache_ttl():
     assert translated(ROOT).keep_s == 0
     assert translated(ROOT + "east.svc.cluster.local {\n forward . 10.0.0.1\n cache 10\n}\n").keep_s == 10
 
 
-def test_what_is_in_no_block_is_refused_and_a_block_without_an_end_fails():
+def test_rcodes_of_unserved_zones():
     translation = translated(
         "cluster.local {\n kubernetes\n}\neast.svc.cluster.local {\n errors\n}\nwest.svc.cluster.local {\n ready\n}\n"
     )
@@ -69,46 +69,46 @@ def test_what_is_in_no_block_is_refused_and_a_block_without_an_end_fails():
     assert '["cluster.local."] = false' in script
 
 
-def test_imported_blocks_count():
+def test_includes_imported_blocks():
     custom = ("coredns-custom/east.server", "east.svc.cluster.local {\n forward . 10.0.0.1:31449 10.0.0.2\n}\n")
     translation = translated(ROOT + "import custom/*.server\n", custom)
     assert "+east.svc.cluster.local=10.0.0.1:31449;10.0.0.2:53" in files(translation)[FORWARDS].splitlines()
 
 
-def test_other_ports_are_not_the_clusters_dns():
+def test_ignores_other_ports():
     translation = translated(ROOT + "east.svc.cluster.local:5353 {\n forward . 10.0.0.1\n}\n")
     assert translation.forwarded.keys() == {"."}
 
 
 @pytest.mark.parametrize(
-    ("text", "complaint"),
+    ("text", "message"),
     [
         (f"{ROOT}}}\nwest.org {{\n    log\n}}\n", "/etc/coredns/Corefile:10 - Error during parsing: "),
         (ROOT.replace("loop", "lop"), "/etc/coredns/Corefile:8 - Error during parsing: "),
         (ROOT.replace("/etc/resolv.conf", "10.0.0.300"), "/etc/coredns/Corefile:6 - Error during parsing: "),
     ],
 )
-def test_what_coredns_would_refuse_is_refused_with_its_line(text, complaint):
-    with pytest.raises(CorefileError, match=complaint) as refusal:
+def test_parse_error_has_line_number(text, message):
+    with pytest.raises(CorefileError, match=message) as caught:
         translated(text)
-    assert not refusal.value.at_run_time
+    assert not caught.value.at_run_time
 
 
-def test_a_loop_is_refused_by_those_who_look_for_it():
+def test_loop_is_detected_only_with_plugin():
     text = ROOT.replace("/etc/resolv.conf", str(DNS))
-    with pytest.raises(CorefileError, match=r"plugin/loop: Loop .* detected for zone \"\.\"") as refusal:
+    with pytest.raises(CorefileError, match=r"plugin/loop: Loop .* detected for zone \"\.\"") as caught:
         translated(text)
-    assert refusal.value.at_run_time
+    assert caught.value.at_run_time
     assert translated(text.replace("loop", "errors")).forwarded == {".": ((DNS, 53),)}
 
 
-def test_a_servers_arguments_are_words_of_their_own(seeded):
+def test_arguments_contain_no_spaces(seeded):
     arguments = files(translated(corefile(seeded, "us-east-1")))[ARGUMENTS].splitlines()
     assert all(argument.startswith("--") and " " not in argument for argument in arguments)
     assert "--auth-zones=cluster.local=/var/run/coredns/zones/cluster.local" in arguments
 
 
-def test_services_have_their_address_and_headless_ones_their_endpoints_and_every_endpoint_its_own_name():
+def test_zone_file_records():
     ports = [{"name": "grpc", "port": 26257, "protocol": "TCP"}]
     services = [
         {"metadata": {"name": "web", "namespace": "ns"}, "spec": {"clusterIP": "172.20.0.9", "ports": ports}},

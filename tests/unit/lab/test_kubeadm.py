@@ -14,7 +14,7 @@ from provision.errors import ProvisionError
 from provision.lab_options import IMAGES_VARIABLE
 
 
-def test_cgroup_v1_groups_go_below_the_callers_own(tmp_path):
+def test_cgroup_v1_uses_caller_cgroup(tmp_path):
     mounted = [tmp_path / each for each in ("cpu,cpuacct/ci", "cpuset", "memory", "pids", "systemd/ci")]
     for directory in mounted:
         directory.mkdir(parents=True)
@@ -23,7 +23,7 @@ def test_cgroup_v1_groups_go_below_the_callers_own(tmp_path):
     assert cgroups.parents(membership, tmp_path) == mounted
 
 
-def test_cgroup_v2_needs_the_kubelets_controllers_at_the_root(tmp_path):
+def test_cgroup_v2_requires_controllers(tmp_path):
     (tmp_path / "cgroup.controllers").touch()
     (tmp_path / "cgroup.subtree_control").write_text("cpuset cpu io memory pids")
     assert cgroups.parents("0::/user.slice", tmp_path) == [tmp_path]
@@ -33,7 +33,7 @@ def test_cgroup_v2_needs_the_kubelets_controllers_at_the_root(tmp_path):
         cgroups.parents("0::/user.slice", tmp_path)
 
 
-def test_the_workloads_use_only_images_of_the_archive(tmp_path):
+def test_workloads_use_bundled_images(tmp_path):
     (tmp_path / "lab.tar").write_bytes(images.archive())
     topology = kubeadm("x", database=True)
     objects = workloads.objects(topology, topology.regions[0], [])
@@ -43,7 +43,7 @@ def test_the_workloads_use_only_images_of_the_archive(tmp_path):
     assert {pod["spec"]["containers"][0]["image"] for pod in pods} <= set(images.names_in(tmp_path))
 
 
-def test_a_cockroachdb_image_selects_the_engine(tmp_path, monkeypatch):
+def test_cockroachdb_image_selects_engine(tmp_path, monkeypatch):
     (tmp_path / "manifest.json").write_text(json.dumps([{"RepoTags": ["cockroachdb/cockroach:v25.2.0"]}]))
     with tarfile.open(tmp_path / "saved.tar", "w") as archive:
         archive.add(tmp_path / "manifest.json", "./manifest.json")
@@ -53,7 +53,7 @@ def test_a_cockroachdb_image_selects_the_engine(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(("file", "message"), [("notes.txt", "no image archives"), ("a.tar", "a.tar: not an")])
-def test_a_directory_without_images_is_an_error(tmp_path, file, message):
+def test_rejects_directory_without_images(tmp_path, file, message):
     (tmp_path / file).write_text("text")
     with pytest.raises(ProvisionError, match=message):
         images.names_in(tmp_path)

@@ -1,4 +1,4 @@
-"""The figures of a lab: those of the published environments, and room for every size that may be asked for."""
+"""Lab topologies match the published environments and scale without address overlaps."""
 
 from ipaddress import IPv4Address, IPv4Network
 from itertools import combinations
@@ -10,7 +10,7 @@ from lab.topology import SIMULATED, TOPOLOGIES, azure_cilium, topology_from_spec
 from provision.lab_options import Timers
 
 
-def test_the_second_profile_has_the_published_figures():
+def test_azure_cilium_matches_published_addresses():
     topology = azure_cilium("x")
     assert [(r.name, str(r.plan.network), str(r.plan.pod_cidr), r.plan.cluster_name) for r in topology.regions] == [
         ("eastus", "10.1.0.0/16", "10.10.0.0/16", "crdb-cilium-eastus"),
@@ -26,7 +26,7 @@ def test_the_second_profile_has_the_published_figures():
     assert all(node.is_control_plane and not node.is_reflector for node in topology.nodes)
 
 
-def test_a_plan_says_how_its_profile_joins_clusters():
+def test_profile_cni_and_service_routing():
     plans = {name: build("x").plan for name, build in TOPOLOGIES.items()}
     assert {name: (plan.cni, plan.services_routed) for name, plan in plans.items()} == {
         "aws-calico": (Cni.CALICO_BGP, True),
@@ -36,12 +36,12 @@ def test_a_plan_says_how_its_profile_joins_clusters():
 
 
 @pytest.mark.parametrize("profile", SIMULATED)
-def test_no_two_ranges_of_the_largest_lab_overlap(profile):
+def test_largest_lab_has_no_cidr_overlap(profile):
     topology = TOPOLOGIES[profile]("x", regions=8, nodes=200)
     plans = [region.plan for region in topology.regions]
-    ranges = [network for plan in plans for network in (plan.network, plan.pod_cidr)]
-    ranges += sorted({plan.service_cidr for plan in plans})
-    assert not [pair for pair in combinations(ranges, 2) if pair[0].overlaps(pair[1])]
+    cidrs = [network for plan in plans for network in (plan.network, plan.pod_cidr)]
+    cidrs += sorted({plan.service_cidr for plan in plans})
+    assert not [pair for pair in combinations(cidrs, 2) if pair[0].overlaps(pair[1])]
     assert len({node.address for node in topology.nodes}) == len({node.block for node in topology.nodes}) == 1600
     assert len({node.tunnel_mac for node in topology.nodes}) == 1600
     for region in topology.regions:
@@ -50,13 +50,13 @@ def test_no_two_ranges_of_the_largest_lab_overlap(profile):
 
 
 @pytest.mark.parametrize("profile", TOPOLOGIES)
-def test_a_topology_follows_from_its_spec(profile):
+def test_spec_round_trip(profile):
     topology = TOPOLOGIES[profile]("x", regions=4, nodes=2, pods=0)
     assert topology_from_spec(topology.to_spec()) == topology
 
 
 @pytest.mark.parametrize(
-    ("size", "words"),
+    ("size", "message"),
     [
         ({"regions": 1}, "2 to 8 regions"),
         ({"nodes": 201}, "1 to 200 nodes"),
@@ -64,12 +64,12 @@ def test_a_topology_follows_from_its_spec(profile):
         ({"timers": Timers.CALICO}, "no BGP"),
     ],
 )
-def test_what_a_lab_cannot_be_is_said(size, words):
-    with pytest.raises(ValueError, match=words):
+def test_rejects_invalid_options(size, message):
+    with pytest.raises(ValueError, match=message):
         azure_cilium("x", **size)
 
 
-def test_a_tunnels_mac_address_follows_from_the_nodes_address():
+def test_vtep_mac_is_derived_from_node_address():
     assert vtep_mac(IPv4Address("10.2.1.5")) == "66:c1:0a:02:01:05"
     assert azure_cilium("x").regions[1].nodes[1].tunnel_mac == "66:c1:0a:02:01:05"
     assert IPv4Network("10.11.1.0/24")[1] == azure_cilium("x").regions[1].nodes[1].tunnel_address

@@ -1,4 +1,4 @@
-"""What a cluster of the lab holds from the start."""
+"""The initial objects of a lab cluster."""
 
 import json
 from ipaddress import IPv4Network
@@ -11,15 +11,15 @@ def named(objects, kind):
     return {obj["metadata"]["name"]: obj for obj in objects if obj["kind"] == kind}
 
 
-def test_the_seed_is_json_with_one_object_per_name(seeded):
+def test_objects_are_serializable_and_unique(seeded):
     for objects in seeded.values():
         json.dumps(objects)
         keys = [(o["apiVersion"], o["kind"], o["metadata"].get("namespace"), o["metadata"]["name"]) for o in objects]
         assert len(keys) == len(set(keys))
 
 
-def test_objects_can_be_created_in_their_order(seeded):
-    """A namespace comes before what is in it, a kind before its objects, an owner before what it owns."""
+def test_objects_are_in_creation_order(seeded):
+    """Namespaces, CRDs and owners precede the objects that depend on them."""
     namespaces, kinds, uids = {"kube-public"}, set(), set()
     for obj in seeded["us-east-1"]:
         meta = obj["metadata"]
@@ -34,7 +34,7 @@ def test_objects_can_be_created_in_their_order(seeded):
             kinds.add(obj["spec"]["names"]["kind"])
 
 
-def test_pools_are_the_own_one_and_the_other_clusters_disabled(seeded):
+def test_remote_pools_are_disabled(seeded):
     pools = {name: pool["spec"] for name, pool in named(seeded["us-east-2"], "IPPool").items()}
     assert {name: spec["cidr"] for name, spec in pools.items()} == {
         "default-ipv4-ippool": "192.168.64.0/18",
@@ -47,7 +47,7 @@ def test_pools_are_the_own_one_and_the_other_clusters_disabled(seeded):
     assert {name for name, spec in pools.items() if spec["natOutgoing"]} == {"default-ipv4-ippool"}
 
 
-def test_reflectors_peer_with_the_other_clusters_reflectors(seeded):
+def test_reflectors_peer_across_clusters(seeded):
     peers = named(seeded["us-east-1"], "BGPPeer")
     assert {name: peer["spec"].get("peerIP") for name, peer in peers.items()} == {
         "peer-with-route-reflectors": None,
@@ -56,7 +56,7 @@ def test_reflectors_peer_with_the_other_clusters_reflectors(seeded):
     }
 
 
-def test_every_node_owns_a_block_whose_first_address_is_its_tunnels(lab, seeded):
+def test_node_block_reserves_tunnel_address(lab, seeded):
     region = lab.region("us-west-1")
     blocks, claims = named(seeded["us-west-1"], "IPAMBlock"), named(seeded["us-west-1"], "BlockAffinity")
     owners = {IPv4Network(claim["spec"]["cidr"]): claim["spec"]["node"] for claim in claims.values()}
@@ -68,7 +68,7 @@ def test_every_node_owns_a_block_whose_first_address_is_its_tunnels(lab, seeded)
         assert len(spec["unallocated"]) == len(spec["allocations"]) - 1
 
 
-def test_every_node_runs_calico_node_and_the_workload_asked_for():
+def test_nodes_run_calico_node_and_sample_pods():
     topology = aws_calico("unit", regions=2, nodes=3, pods=2)
     pods = named(seed.objects(topology, topology.regions[0]), "Pod")
     assert {"demo-1-1", "demo-1-2", "demo-3-2"} <= pods.keys()

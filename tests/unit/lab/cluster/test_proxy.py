@@ -1,4 +1,4 @@
-"""From Services to packet filter rules."""
+"""The translation of Services into nftables rules."""
 
 from ipaddress import IPv4Address, IPv4Network
 
@@ -21,7 +21,7 @@ def endpoint_slice(*endpoints, name="dns", port=5353, protocol="UDP"):
     }
 
 
-def test_a_service_leads_to_its_ready_endpoints():
+def test_uses_only_ready_endpoints():
     (port,) = service_ports([service()], [endpoint_slice(("192.168.0.70", True), ("192.168.0.71", False))])
     assert port.endpoints == ((IPv4Address("192.168.0.70"), 5353),)
 
@@ -30,7 +30,7 @@ def test_headless_services_are_not_proxied():
     assert service_ports([service(address="None")], [endpoint_slice(("192.168.0.70", True))]) == ()
 
 
-def test_endpoints_of_another_protocol_or_service_do_not_count():
+def test_ignores_other_protocols_and_services():
     slices = [
         endpoint_slice(("192.168.0.70", True), protocol="TCP"),
         endpoint_slice(("192.168.0.71", True), name="other"),
@@ -39,16 +39,16 @@ def test_endpoints_of_another_protocol_or_service_do_not_count():
     assert port.endpoints == ()
 
 
-def test_a_service_that_spans_clusters_leads_to_the_endpoints_elsewhere_of_the_same_port():
-    far = [
+def test_global_service_includes_remote_endpoints():
+    remote = [
         FarEndpoint("ns", name, port, "UDP", IPv4Address("192.168.64.7"), number)
         for name, port, number in (("dns", "dns", 5353), ("dns", "metrics", 9153), ("other", "dns", 5354))
     ]
-    (port,) = service_ports([service()], [endpoint_slice(("192.168.0.70", True))], far)
+    (port,) = service_ports([service()], [endpoint_slice(("192.168.0.70", True))], remote)
     assert port.endpoints == ((IPv4Address("192.168.0.70"), 5353), (IPv4Address("192.168.64.7"), 5353))
 
 
-def test_packets_from_outside_the_clusters_pods_are_masqueraded():
+def test_masquerades_non_pod_sources():
     ports = service_ports([service()], [endpoint_slice(("192.168.0.70", True))])
     table = proxy_table(ports, PODS)
     assert "172.20.0.10 . udp . 53 : goto service-172.20.0.10-udp-53" in table
@@ -56,12 +56,12 @@ def test_packets_from_outside_the_clusters_pods_are_masqueraded():
     assert "dnat to 192.168.0.70:5353" in table
 
 
-def test_a_service_without_endpoints_refuses():
+def test_service_without_endpoints_is_rejected():
     table = proxy_table(service_ports([service()], []), PODS)
     assert "elements = { 172.20.0.10 . udp . 53 }" in table
     assert "dnat" not in table
 
 
-def test_a_node_port_leads_to_the_same_endpoints():
+def test_node_port_is_proxied():
     ports = service_ports([service(nodePort=30053)], [endpoint_slice(("192.168.0.70", True))])
     assert "udp . 30053 : goto nodeport-udp-30053" in proxy_table(ports, PODS)

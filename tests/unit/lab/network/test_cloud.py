@@ -1,4 +1,4 @@
-"""The rules of the lab's cloud, and how what a router holds is told in a cloud's words."""
+"""Rendering the simulated cloud's nftables rules, and reading router state back as cloud facts."""
 
 import json
 from ipaddress import IPv4Address, IPv4Network
@@ -9,15 +9,15 @@ from analysis.facts import RouteTarget, SecurityRule
 from lab.network import cloud, cloud_facts
 from lab.topology import aws_calico, azure_cilium
 
-AWS, AZURE = aws_calico("drawn", nodes=2), azure_cilium("drawn", nodes=2)
-OPERATOR, ANYBODY = (IPv4Network("198.51.100.20/32"),), (IPv4Network("0.0.0.0/0"),)
+AWS, AZURE = aws_calico("unit", nodes=2), azure_cilium("unit", nodes=2)
+ADMIN, ANY_SOURCE = (IPv4Network("198.51.100.20/32"),), (IPv4Network("0.0.0.0/0"),)
 
 
-# --- what is planned ----------------------------------------------------------------------------------------------
+# --- rendering ---
 
 
 @pytest.mark.parametrize("lab", [AWS, AZURE], ids=lambda lab: lab.cloud)
-def test_only_the_operator_gets_in_from_outside(lab):
+def test_only_administrator_is_allowed_from_internet(lab):
     region = lab.regions[0]
     inside = [other.plan.network for other in lab.regions]
     allowed = [
@@ -27,10 +27,10 @@ def test_only_the_operator_gets_in_from_outside(lab):
         if rule.allow and not rule.builtin and not any(source.subnet_of(network) for network in inside)
     ]
 
-    assert sorted(allowed) == [(ports, *OPERATOR) for ports in ((22, 22), (6443, 6443), (30000, 32767))]
+    assert sorted(allowed) == [(ports, *ADMIN) for ports in ((22, 22), (6443, 6443), (30000, 32767))]
 
 
-def test_aws_nodes_open_to_their_own_subnet_what_the_cluster_needs_and_to_all_nodes_what_the_mesh_needs():
+def test_aws_rule_sources():
     rules = {rule.name: rule for rule in cloud.security_group(AWS, AWS.regions[0]).rules}
     own, nodes = (IPv4Network("10.0.1.0/24"),), tuple(region.plan.node_cidr for region in AWS.regions)
 
@@ -38,15 +38,15 @@ def test_aws_nodes_open_to_their_own_subnet_what_the_cluster_needs_and_to_all_no
     assert {rules[name].sources for name in ("bgp", "ipip", "vxlan", "ping", "path-mtu")} == {nodes}
 
 
-def test_azure_nodes_have_the_clouds_own_rules_behind_ours():
+def test_azure_default_rules_come_last():
     rules = cloud.security_group(AZURE, AZURE.regions[0]).rules
 
     assert [rule.priority for rule in rules] == [100, 200, 300, 65000, 65001, 65500]
     assert [rule.builtin for rule in rules] == [False] * 3 + [True] * 3
-    assert (rules[-1].allow, rules[-1].sources) == (False, ANYBODY)
+    assert (rules[-1].allow, rules[-1].sources) == (False, ANY_SOURCE)
 
 
-def test_aws_has_one_name_for_a_peering_and_azure_one_for_each_end():
+def test_peering_names():
     assert cloud.peering_name(AWS, "us-east-2", "us-east-1") == cloud.peering_name(AWS, "us-east-1", "us-east-2")
     assert cloud.peering_name(AZURE, "westus", "eastus") == "westus-eastus-peer"
 
@@ -55,34 +55,34 @@ def test_aws_has_one_name_for_a_peering_and_azure_one_for_each_end():
     ("rule", "text"),
     [
         (
-            SecurityRule("NsgRuleSSH", True, 6, OPERATOR, ports=(22, 22), priority=100),
+            SecurityRule("NsgRuleSSH", True, 6, ADMIN, ports=(22, 22), priority=100),
             'ip saddr 198.51.100.20/32 tcp dport 22 counter accept comment "100 NsgRuleSSH"',
         ),
         (
-            SecurityRule("tunnel", True, 17, (*OPERATOR, IPv4Network("10.0.1.0/24")), ports=(4789, 4790)),
+            SecurityRule("tunnel", True, 17, (*ADMIN, IPv4Network("10.0.1.0/24")), ports=(4789, 4790)),
             'ip saddr { 198.51.100.20/32, 10.0.1.0/24 } udp dport 4789-4790 counter accept comment "tunnel"',
         ),
-        (SecurityRule("ipip", True, 4, ANYBODY), 'ip protocol 4 counter accept comment "ipip"'),
-        (SecurityRule("errors", True, 1, ANYBODY, icmp=(3, None)), 'icmp type 3 counter accept comment "errors"'),
-        (SecurityRule("end", False, None, ANYBODY), 'counter drop comment "end"'),
+        (SecurityRule("ipip", True, 4, ANY_SOURCE), 'ip protocol 4 counter accept comment "ipip"'),
+        (SecurityRule("errors", True, 1, ANY_SOURCE, icmp=(3, None)), 'icmp type 3 counter accept comment "errors"'),
+        (SecurityRule("end", False, None, ANY_SOURCE), 'counter drop comment "end"'),
     ],
 )
-def test_a_rule_as_nftables_reads_it(rule, text):
+def test_rule_text(rule, text):
     assert cloud.rule_text(rule) == text
 
 
 def test_public_addresses_are_translated_both_ways():
-    (region, *_), legs = AWS.regions, cloud.tables(AWS, AWS.regions[0])["ip vpc"]
+    (region, *_), table = AWS.regions, cloud.tables(AWS, AWS.regions[0])["ip vpc"]
 
-    assert f"{region.nodes[1].address} : {region.nodes[1].public_address}" in legs
-    assert f"{region.nodes[1].public_address} : {region.nodes[1].address}" in legs
-
-
-# --- what is told -------------------------------------------------------------------------------------------------
+    assert f"{region.nodes[1].address} : {region.nodes[1].public_address}" in table
+    assert f"{region.nodes[1].public_address} : {region.nodes[1].address}" in table
 
 
-def link(name, *flags, **more):
-    return {"ifname": name, "flags": list(flags or ("UP", "LOWER_UP")), **more}
+# --- facts ---
+
+
+def link(name, *flags, **extra):
+    return {"ifname": name, "flags": list(flags or ("UP", "LOWER_UP")), **extra}
 
 
 def match(subject, value, op="=="):
@@ -111,7 +111,7 @@ ROUTES = (
     {"dst": "10.1.1.0/24", "dev": "subnet", "protocol": "kernel", "scope": "link", "flags": []},
     {"dst": "10.2.0.0/16", "gateway": "169.254.100.2", "dev": "westus", "flags": []},
 )
-GUARD = rule(
+GROUP_JUMP = rule(
     "destination", match("meta oifname", {"set": ["node-1", "node-2"]}), {"jump": {"target": "crdb-eastus-nsg"}}
 )
 TRAFFIC = rule(
@@ -125,15 +125,22 @@ FORWARDED = rule(
     family="ip",
     comment="b",
 )
-ELSE = rule("peerings", match("meta iifname", "westus"), COUNTER, DROP, family="ip")
+DEFAULT_DROP = rule("peerings", match("meta iifname", "westus"), COUNTER, DROP, family="ip")
 
 
-def told(*, links=LINKS, routes=ROUTES, rules=(GUARD, TRAFFIC, FORWARDED, ELSE), subnets=("10.1.1.1",), of="azure"):
-    """What a router in such a state says."""
+def read_facts(
+    *,
+    links=LINKS,
+    routes=ROUTES,
+    rules=(GROUP_JUMP, TRAFFIC, FORWARDED, DEFAULT_DROP),
+    subnets=("10.1.1.1",),
+    provider="azure",
+):
+    """Return the facts for a router in the given state."""
     local = [{"local": address, "prefixlen": 24} for address in subnets]
 
-    def elements(kind, *found):
-        return {"nftables": [{"metainfo": {}}, {kind: {"elem": list(found)} if found else {}}]}
+    def elements(kind, *items):
+        return {"nftables": [{"metainfo": {}}, {kind: {"elem": list(items)} if items else {}}]}
 
     documents = (
         list(routes),
@@ -145,22 +152,22 @@ def told(*, links=LINKS, routes=ROUTES, rules=(GUARD, TRAFFIC, FORWARDED, ELSE),
         elements("map", ["10.1.1.4", "198.18.0.10"]),
     )
     state = cloud_facts.read_state("eastus", "\n".join(map(json.dumps, documents)))
-    return cloud_facts.networks(of, [state])
+    return cloud_facts.networks(provider, [state])
 
 
-def test_a_network_is_what_leads_nowhere_but_for_its_subnets():
-    assert [(found.cidr, found.subnets) for found in told().networks] == [
+def test_vpc_cidr_comes_from_blackhole_route():
+    assert [(vpc.cidr, vpc.subnets) for vpc in read_facts().networks] == [
         (IPv4Network("10.1.0.0/16"), (IPv4Network("10.1.1.0/24"),))
     ]
 
 
-def test_routes_are_told_by_where_they_lead():
-    more = (
+def test_route_targets():
+    extra = (
         {"dst": "10.9.0.0/16", "gateway": "10.1.1.5", "dev": "subnet", "flags": []},
         {"type": "blackhole", "dst": "10.8.0.0/16", "flags": []},
         {"dst": "10.2.0.0/16", "gateway": "10.1.1.4", "dev": "subnet", "metric": 9, "flags": []},
     )
-    (table,) = told(routes=(*ROUTES, *more)).route_tables
+    (table,) = read_facts(routes=(*ROUTES, *extra)).route_tables
 
     assert {(str(route.destination), route.target, route.via) for route in table.routes} == {
         ("0.0.0.0/0", RouteTarget.INTERNET, "crdb-eastus-internet"),
@@ -173,7 +180,7 @@ def test_routes_are_told_by_where_they_lead():
 
 
 @pytest.mark.parametrize(
-    ("of", "flags", "ends"),
+    ("provider", "flags", "ends"),
     [
         ("azure", ("UP", "LOWER_UP"), [("Connected", True)]),
         ("azure", ("UP", "NO-CARRIER"), [("Initiated", False)]),
@@ -183,38 +190,38 @@ def test_routes_are_told_by_where_they_lead():
         ("aws", ("BROADCAST",), [("pending-acceptance", False)]),
     ],
 )
-def test_a_peering_is_told_in_the_clouds_words(of, flags, ends):
+def test_peering_states(provider, flags, ends):
     links = [link("westus", *flags) if each["ifname"] == "westus" else each for each in LINKS]
 
-    assert [(end.state, end.active) for end in told(of=of, links=links).peerings] == ends
+    assert [(end.state, end.active) for end in read_facts(provider=provider, links=links).peerings] == ends
 
 
 @pytest.mark.parametrize(
     ("rules", "allowed"),
     [
-        ((TRAFFIC, FORWARDED, ELSE), (True, True)),
-        ((TRAFFIC, ELSE), (True, False)),
-        ((FORWARDED, ELSE), (False, True)),
-        ((ELSE, TRAFFIC), (False, False)),
+        ((TRAFFIC, FORWARDED, DEFAULT_DROP), (True, True)),
+        ((TRAFFIC, DEFAULT_DROP), (True, False)),
+        ((FORWARDED, DEFAULT_DROP), (False, True)),
+        ((DEFAULT_DROP, TRAFFIC), (False, False)),
         ((), (True, True)),
     ],
 )
-def test_the_switches_of_a_peering_are_the_first_rules_that_speak_of_it(rules, allowed):
-    (end,) = told(rules=rules).peerings
+def test_peering_settings_follow_first_matching_rule(rules, allowed):
+    (end,) = read_facts(rules=rules).peerings
 
     assert (end.allows_traffic, end.allows_forwarded) == allowed
 
 
-def test_a_gateway_without_carrier_is_not_attached():
+def test_gateway_without_carrier_is_detached():
     links = [link("internet", "UP", "NO-CARRIER") if each["ifname"] == "internet" else each for each in LINKS]
-    found = told(links=links)
+    facts = read_facts(links=links)
 
-    assert [gateway.network_attached for gateway in found.gateways] == [False]
-    assert next(route.target for route in found.route_tables[0].routes) is RouteTarget.NOWHERE
+    assert [gateway.network_attached for gateway in facts.gateways] == [False]
+    assert next(route.target for route in facts.route_tables[0].routes) is RouteTarget.NOWHERE
 
 
-def test_instances_have_their_names_addresses_groups_and_check():
-    first, second = told().instances
+def test_instance_facts():
+    first, second = read_facts().instances
 
     assert (first.node, first.address, first.public_address) == (
         "crdb-eastus-node1",
@@ -231,7 +238,7 @@ def test_instances_have_their_names_addresses_groups_and_check():
         (
             (match("ip saddr", "198.51.100.20"), match("tcp dport", 22), COUNTER, ACCEPT),
             "100 NsgRuleSSH",
-            [SecurityRule("NsgRuleSSH", True, 6, OPERATOR, ports=(22, 22), priority=100)],
+            [SecurityRule("NsgRuleSSH", True, 6, ADMIN, ports=(22, 22), priority=100)],
         ),
         (
             (match("ip saddr", {"set": [{"range": ["10.1.0.0", "10.3.255.255"]}]}), ACCEPT),
@@ -251,33 +258,33 @@ def test_instances_have_their_names_addresses_groups_and_check():
             (match("ip protocol", 17), match("th dport", {"set": [53, {"range": [8472, 8473]}]}), ACCEPT),
             "two words",
             [
-                SecurityRule("two words", True, 17, ANYBODY, ports=(53, 53)),
-                SecurityRule("two words", True, 17, ANYBODY, ports=(8472, 8473)),
+                SecurityRule("two words", True, 17, ANY_SOURCE, ports=(53, 53)),
+                SecurityRule("two words", True, 17, ANY_SOURCE, ports=(8472, 8473)),
             ],
         ),
         (
             (match("icmp type", 3), match("icmp code", 4), ACCEPT),
             "path-mtu",
-            [SecurityRule("path-mtu", True, 1, ANYBODY, icmp=(3, 4))],
+            [SecurityRule("path-mtu", True, 1, ANY_SOURCE, icmp=(3, 4))],
         ),
-        ((match("meta l4proto", 4), ACCEPT), None, [SecurityRule("rule-7", True, 4, ANYBODY)]),
+        ((match("meta l4proto", 4), ACCEPT), None, [SecurityRule("rule-7", True, 4, ANY_SOURCE)]),
         ((COUNTER, DROP), None, []),
     ],
 )
-def test_rules_are_told_as_a_cloud_shows_them(expr, comment, expected):
-    (group,) = told(rules=(GUARD, rule("crdb-eastus-nsg", *expr, comment=comment))).security_groups
+def test_parses_security_rules(expr, comment, expected):
+    (group,) = read_facts(rules=(GROUP_JUMP, rule("crdb-eastus-nsg", *expr, comment=comment))).security_groups
 
     assert list(group.rules) == expected
 
 
-@pytest.mark.parametrize("strange", [match("tcp flags", 2), match("tcp dport", 22, "!=")])
-def test_a_rule_that_no_cloud_has_is_a_gap_and_not_left_out(strange):
-    found = told(rules=(GUARD, rule("crdb-eastus-nsg", strange, ACCEPT)))
+@pytest.mark.parametrize("unsupported", [match("tcp flags", 2), match("tcp dport", 22, "!=")])
+def test_unsupported_rule_is_gap(unsupported):
+    facts = read_facts(rules=(GROUP_JUMP, rule("crdb-eastus-nsg", unsupported, ACCEPT)))
 
-    assert found.security_groups == ()
-    assert [gap.region for gap in found.gaps] == ["eastus"]
+    assert facts.security_groups == ()
+    assert [gap.region for gap in facts.gaps] == ["eastus"]
 
 
-def test_half_an_answer_is_none():
+def test_rejects_truncated_output():
     with pytest.raises(ValueError, match="2 of 7"):
         cloud_facts.read_state("eastus", "[]\n[]")

@@ -1,11 +1,11 @@
-"""What is a node's own on a machine that all nodes share."""
+"""Per-node files on the shared host file system."""
 
 from lab.kube.kubelet.pods import own_programs
 from lab.runtime import node_files
 from lab.topology import azure_cilium
 
 
-def test_every_node_has_files_that_set_its_kernel_at_a_reboot(tmp_path, monkeypatch):
+def test_writes_persistent_kernel_settings(tmp_path, monkeypatch):
     monkeypatch.setattr(node_files, "host_tree", lambda node: tmp_path / node)
     topology = azure_cilium("demo")
     node_files.write_node_files(topology)
@@ -14,7 +14,7 @@ def test_every_node_has_files_that_set_its_kernel_at_a_reboot(tmp_path, monkeypa
         assert "br_netfilter" in (tmp_path / node.name / node_files.MODULES_FILE).read_text()
 
 
-def test_pods_see_the_programs_of_their_node(tmp_path):
+def test_pods_inherit_node_programs(tmp_path):
     assert own_programs(tmp_path) == {}
     program = tmp_path / "usr/local/bin/python3"
     program.parent.mkdir(parents=True)

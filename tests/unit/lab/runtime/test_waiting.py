@@ -1,4 +1,4 @@
-"""A wait of the lab ends: with what was waited for, or with words that say what did not come."""
+"""Polling with a timeout, in Python and in shell."""
 
 import asyncio
 import subprocess
@@ -10,32 +10,32 @@ import pytest
 from lab.runtime.waiting import until_in_shell, wait_until
 
 
-def test_what_does_not_come_is_named() -> None:
+def test_timeout_names_awaited_object() -> None:
     async def never() -> bool:
         return False
 
-    with pytest.raises(TimeoutError, match=r"the nodes' networks: not there within 0\.05 s"):
+    with pytest.raises(TimeoutError, match=r"timed out after 0\.05 s waiting for the nodes' networks"):
         asyncio.run(wait_until(never, "the nodes' networks", within=timedelta(milliseconds=50)))
 
 
-def test_what_comes_late_is_waited_for() -> None:
-    answers = iter([False, False, True])
+def test_polls_until_true() -> None:
+    results = iter([False, False, True])
 
-    async def at_last() -> bool:
-        return next(answers)
+    async def condition() -> bool:
+        return next(results)
 
-    asyncio.run(wait_until(at_last, "the third answer"))
-    assert not list(answers)
+    asyncio.run(wait_until(condition, "the third poll"))
+    assert not list(results)
 
 
-def test_a_container_goes_on_once_its_configuration_is_there(tmp_path: Path) -> None:
+def test_shell_wait_succeeds(tmp_path: Path) -> None:
     script = f"(sleep 0.1; echo ready > written) & {until_in_shell('test -s written')}; cat written"
-    done = subprocess.run(["sh", "-c", script], cwd=tmp_path, capture_output=True, text=True, check=True)
-    assert done.stdout == "ready\n"
+    result = subprocess.run(["sh", "-c", script], cwd=tmp_path, capture_output=True, text=True, check=True)
+    assert result.stdout == "ready\n"
 
 
-def test_a_container_that_gets_no_configuration_fails(tmp_path: Path) -> None:
-    """Its looks are made to take no time here."""
-    script = f"sleep() {{ :; }}; {until_in_shell('test -s written')}; echo went on"
-    done = subprocess.run(["sh", "-c", script], cwd=tmp_path, capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stdout) == (1, "")
+def test_shell_wait_times_out(tmp_path: Path) -> None:
+    """The script overrides `sleep`, so that the polls take no time."""
+    script = f"sleep() {{ :; }}; {until_in_shell('test -s written')}; echo continued"
+    result = subprocess.run(["sh", "-c", script], cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert (result.returncode, result.stdout) == (1, "")
