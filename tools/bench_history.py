@@ -1,6 +1,6 @@
-"""A history of a million operations without a flaw, and what it takes to see that it has none.
+"""Benchmark the history checker on a valid history of one million operations.
 
-`python tools/bench_history.py` prints processor time and memory as JSON: a process of its own has only its own memory.
+Prints CPU time and peak memory as JSON. Run it as a separate process, so that the peak is its own.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ _REGISTERS = 8
 _SEED = 7
 
 Step = tuple[Act, str, tuple[int, ...], tuple[int, ...], Result]
-"""What an operation does, to which key, with what; its answer and its result."""
+"""The kind, key, arguments, response and result of an operation."""
 
 
 def history(size: int = OPERATIONS) -> tuple[list[Operation], list[Operation]]:
-    """That many operations, eight of ten of them on one ledger, and the final reads, two from each region.
+    """Generate `size` operations, 80% of them appends to one ledger, and two final reads per key and region.
 
-    Five are under way at any time. Each takes effect when it is sent. One append in a thousand has an unknown fate;
-    half of those never happened.
+    Five operations overlap at any time, and each takes effect on invocation. One in a thousand is an append with an
+    unknown result; half of those are not applied.
     """
     random = Random(_SEED)
     ledger: list[int] = []
@@ -46,43 +46,49 @@ def history(size: int = OPERATIONS) -> tuple[list[Operation], list[Operation]]:
             if not unknown or number % 2000 == 500:
                 ledger.append(number)
             return Act.APPEND, "ledger", (number,), (), Result.UNKNOWN if unknown else Result.OK
-        place = random.randrange(_REGISTERS)
+        index = random.randrange(_REGISTERS)
         if number % 10 == 8:
             if number % 20 == 8:
-                registers[place] = number
-                return Act.WRITE, f"register-{place}", (number,), (), Result.OK
-            return Act.READ, f"register-{place}", (), (registers[place],) if registers[place] else (), Result.OK
+                registers[index] = number
+                return Act.WRITE, f"register-{index}", (number,), (), Result.OK
+            return Act.READ, f"register-{index}", (), (registers[index],) if registers[index] else (), Result.OK
         if number % 20 == 9:
             return Act.READ_BANK, "bank", (), tuple(balances), Result.OK
         source = max(range(len(balances)), key=balances.__getitem__)
         balances[source] -= 1
-        balances[place] += 1
-        return Act.TRANSFER, "bank", (source, place, 1), (), Result.OK
+        balances[index] += 1
+        return Act.TRANSFER, "bank", (source, index, 1), (), Result.OK
 
-    def made(number: int, step: Step) -> Operation:
-        act, key, value, answer, result = step
+    def build_operation(number: int, step: Step) -> Operation:
+        kind, key, value, response, result = step
         client = number if result is Result.UNKNOWN else -(number % 5) - 1
-        began = number / 100
-        return Operation(number, client, REGIONS[number % 3], act, key, value, answer, began, began + 0.05, result)
+        started = number / 100
+        return Operation(
+            number, client, REGIONS[number % 3], kind, key, value, response, started, started + 0.05, result
+        )
 
-    operations = [made(number, step(number)) for number in range(size)]
-    last = [
+    operations = [build_operation(number, step(number)) for number in range(size)]
+    final_state = [
         (Act.READ_LEDGER, "ledger", ledger),
         (Act.READ_BANK, "bank", balances),
-        *((Act.READ, f"register-{place}", [value]) for place, value in enumerate(registers)),
+        *((Act.READ, f"register-{index}", [value]) for index, value in enumerate(registers)),
     ]
-    finals = [(act, key, (), tuple(answer), Result.OK) for act, key, answer in last for _ in range(2 * len(REGIONS))]
-    return operations, [made(size + number, read) for number, read in enumerate(finals)]
+    final_reads = [
+        (kind, key, (), tuple(response), Result.OK)
+        for kind, key, response in final_state
+        for _ in range(2 * len(REGIONS))
+    ]
+    return operations, [build_operation(size + number, read) for number, read in enumerate(final_reads)]
 
 
 def main() -> None:
-    """Check such a history, and say what it took."""
-    operations, finals = history()
-    began = time.process_time()
-    found = check(operations, finals)
-    seconds = time.process_time() - began
-    if found:
-        sys.exit(f"a history without a flaw was found to have some: {found[0]}")
+    """Check the history and print the measurements."""
+    operations, final_reads = history()
+    started = time.process_time()
+    anomalies = check(operations, final_reads)
+    seconds = time.process_time() - started
+    if anomalies:
+        sys.exit(f"the checker reported an anomaly in a valid history: {anomalies[0]}")
     print(json.dumps({"history_s": seconds, "history_mb": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024}))
 
 

@@ -1,4 +1,4 @@
-"""A lab to measure in: its probe pods, what they can be told to do, and how long every stage of a run takes in it."""
+"""Start a lab with probe pods for benchmarks, and time probing and each stage of a run."""
 
 from __future__ import annotations
 
@@ -15,29 +15,28 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).resolve().parent.parent
-sys.path.insert(0, str(ROOT))
+from analysis.core.fleet import Capability, Fleet
+from gathering.cache import FactCache, Family
+from kube.cluster import Cluster
+from kube.errors import ProbeError
+from lab import launcher, state
+from lab.runtime.stages import Stage
+from lab.topology import TOPOLOGIES
+from probes.observers import observe
+from probes.runtime.agent_client import Operation, column, run_agent
+from probes.runtime.deploy import deploy
+from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod, ProbeSet
+from provision.environment.file import load_environment
+from provision.progress import NoProgress
+from provision.providers.lab import LabProvider
+from storage.facts import facts_file, write_facts
+from storage.serialization import to_json
 
-from analysis.core.fleet import Capability, Fleet  # noqa: E402 - the path must be set first
-from gathering.cache import FactCache, Family  # noqa: E402
-from kube.cluster import Cluster  # noqa: E402
-from kube.errors import ProbeError  # noqa: E402
-from lab import launcher, state  # noqa: E402
-from lab.runtime.stages import Stage  # noqa: E402
-from lab.topology import TOPOLOGIES  # noqa: E402
-from probes.observers import observe  # noqa: E402
-from probes.runtime.agent_client import Operation, column, run_agent  # noqa: E402
-from probes.runtime.deploy import deploy  # noqa: E402
-from probes.runtime.mesh import Mesh  # noqa: E402
-from probes.runtime.probe_pods import ProbePod, ProbeSet  # noqa: E402
-from provision.environment.file import load_environment  # noqa: E402
-from provision.progress import NoProgress  # noqa: E402
-from provision.providers.lab import LabProvider  # noqa: E402
-from storage.facts import facts_file, write_facts  # noqa: E402
-from storage.serialization import to_json  # noqa: E402
+ROOT = Path(__file__).resolve().parent.parent
 
 PORTS = (20301, 20302, 20303, 20304)
-"""The TCP ports of the mesh figures: listeners of the measurement's own, in every pod."""
+"""TCP ports on which every probe pod listens in the full-mesh benchmarks."""
 
 PROBE_TIMEOUT_S = 3.0
 PLAN_WITHIN = timedelta(minutes=2)
@@ -45,17 +44,17 @@ LISTENER_LIFE = timedelta(minutes=30)
 CONNECT_WITHIN = timedelta(seconds=30)
 JUDGED_WITHIN_S = 300
 
-# The process's own peak: what its parent is told (ru_maxrss) counts the parent's memory from before the exec too.
+# Read VmHWM in the child, because ru_maxrss includes the parent's memory from before the exec.
 _PYTEST_WITH_PEAK = (
     "import sys, pytest; code = pytest.main(sys.argv[1:]); print(open('/proc/self/status').read()); sys.exit(code)"
 )
 
 CONNECT = "import socket,sys;print(socket.create_connection((sys.argv[1],int(sys.argv[2])),3).makefile().readline())"
-"""What one probe is without the agent: print the greeting of the listener."""
+"""One probe without the agent: connect and print the listener's banner."""
 
 MATRIX, SPEED, NETWORKS = "reachability", "performance", "networks"
 TIMED_APART = frozenset({MATRIX, SPEED, NETWORKS, "database"})
-"""Families that `facts_s` leaves out; the labs of this measurement have no database."""
+"""Fact families that are observed separately or not at all."""
 
 FAMILIES = tuple(name for name, kind in vars(FactCache).items() if isinstance(kind, Family))
 
@@ -65,16 +64,16 @@ Target = tuple[str, int, str]
 
 
 class BenchError(Exception):
-    """Something could not be measured; the text says why."""
+    """A measurement failed."""
 
 
 @dataclass(frozen=True)
 class Size:
-    """How large a lab is.
+    """The size of a lab.
 
     Attributes:
-        nodes: nodes in each region.
-        per_node: probe pods on each node.
+        nodes: nodes per region.
+        per_node: probe pods per node.
     """
 
     regions: int
@@ -83,7 +82,7 @@ class Size:
 
     @property
     def pods(self) -> int:
-        """Probe pods in the pod network."""
+        """The number of probe pods in the pod network."""
         return self.regions * self.nodes * self.per_node
 
 
@@ -92,8 +91,8 @@ class BenchLab:
     """A ready lab with its probe pods.
 
     Attributes:
-        up_s: how long the lab took to become ready.
-        place_s: how long its probe pods took to listen.
+        up_s: seconds until the lab was ready.
+        deploy_s: seconds until its probe pods were listening.
     """
 
     lab: state.Lab
@@ -101,7 +100,7 @@ class BenchLab:
     mesh: Mesh
     probes: ProbeSet
     up_s: float
-    place_s: float
+    deploy_s: float
 
     @property
     def pods(self) -> tuple[ProbePod, ...]:
@@ -109,11 +108,11 @@ class BenchLab:
         return self.probes.on_pods()
 
     def memory_mb(self) -> float:
-        """The proportional share of memory of all processes of the lab."""
-        waiting, total_kb = [self.lab.state.process], 0
-        while waiting:
-            process = waiting.pop()
-            waiting += state.children_of(process)
+        """Return the total PSS of the lab's processes in MB."""
+        pending, total_kb = [self.lab.state.process], 0
+        while pending:
+            process = pending.pop()
+            pending += state.children_of(process)
             try:
                 rollup = Path(f"/proc/{process.pid}/smaps_rollup").read_text()
             except (FileNotFoundError, ProcessLookupError):
@@ -125,17 +124,17 @@ class BenchLab:
         """Start listeners on all of PORTS in every pod."""
 
         def operation(pod: ProbePod) -> Operation:
-            life = LISTENER_LIFE.total_seconds()
-            place = {"name": f"{pod.listener_name}-bench", "identity": pod.identity, "address": str(pod.address)}
-            return {"op": "listen", **place, "tcp": list(PORTS), "lifetime": life}
+            ttl = LISTENER_LIFE.total_seconds()
+            listener = {"name": f"{pod.listener_name}-bench", "identity": pod.identity, "address": str(pod.address)}
+            return {"op": "listen", **listener, "tcp": list(PORTS), "lifetime": ttl}
 
-        for pod, answer in zip(self.pods, self.run({pod: operation(pod) for pod in self.pods}), strict=True):
-            if answer["ports"]["tcp"] != list(PORTS):
-                raise BenchError(f"{pod.identity}: some of the ports {PORTS} are taken")
+        for pod, result in zip(self.pods, self.run({pod: operation(pod) for pod in self.pods}), strict=True):
+            if result["ports"]["tcp"] != list(PORTS):
+                raise BenchError(f"{pod.identity}: some of the ports {PORTS} are in use")
 
     def run(self, plans: dict[ProbePod, Operation]) -> list[dict[str, Any]]:
-        """Let the agents of these pods do one operation each, all at once; their answers, in the order of the plans."""
-        answers = []
+        """Run one agent operation per pod concurrently and return the results in the order of `plans`."""
+        results = []
         for pod, run in self.mesh.each(
             plans,
             lambda pod: pod.region,
@@ -145,37 +144,37 @@ class BenchLab:
         ):
             if isinstance(run, ProbeError):
                 raise run
-            answer = run.operations[0]
-            if failure := run.control_failure or answer.get("error"):
+            result = run.operations[0]
+            if failure := run.control_failure or result.get("error"):
                 raise BenchError(f"{pod.identity}: {failure}")
-            answers.append(answer)
-        return answers
+            results.append(result)
+        return results
 
     def probe(self, targets: dict[ProbePod, list[Target]]) -> tuple[float, list[list[str]]]:
-        """Probe all targets by TCP, all agents at once; how long that took, and the source addresses that were seen.
+        """Probe all targets over TCP. Return the elapsed seconds and, per pod, the observed source addresses.
 
         Raises:
-            BenchError: a probe was not open.
+            BenchError: a probe did not connect.
         """
-        began = time.perf_counter()
-        answers = self.run({pod: tcp_probes(wanted) for pod, wanted in targets.items()})
-        seconds = time.perf_counter() - began
-        batches = [answer["batches"][0] for answer in answers]
+        started = time.perf_counter()
+        results = self.run({pod: tcp_probes(pod_targets) for pod, pod_targets in targets.items()})
+        seconds = time.perf_counter() - started
+        batches = [result["batches"][0] for result in results]
         for pod, batch in zip(targets, batches, strict=True):
             outcomes = column(batch, "outcome")
-            if failed := [place for place, outcome in enumerate(outcomes) if outcome != "open"]:
+            if failed := [index for index, outcome in enumerate(outcomes) if outcome != "open"]:
                 first = failed[0]
                 raise BenchError(
-                    f"{len(failed)} of {len(outcomes)} probes from {pod.identity} were not open, the first of them to "
+                    f"{len(failed)} of {len(outcomes)} probes from {pod.identity} did not connect, the first to "
                     f"{targets[pod][first]}: {outcomes[first]}, {column(batch, 'detail')[first]}"
                 )
         return seconds, [column(batch, "peer") for batch in batches]
 
     def probe_one_by_one(self, targets: dict[ProbePod, list[Target]]) -> tuple[float, list[list[str]]]:
-        """The same as `probe`, by one exec of a small program for each probe."""
-        pairs = [(pod, target) for pod, wanted in targets.items() for target in wanted]
-        began = time.perf_counter()
-        greetings = self.mesh.each(
+        """Do the same as `probe` with one exec per target."""
+        pairs = [(pod, target) for pod, pod_targets in targets.items() for target in pod_targets]
+        started = time.perf_counter()
+        results = self.mesh.each(
             pairs,
             lambda pair: pair[0].region,
             lambda cluster, pair: cluster.exec(
@@ -185,47 +184,45 @@ class BenchLab:
                 within=CONNECT_WITHIN,
             ),
         )
-        seconds = time.perf_counter() - began
-        seen: dict[ProbePod, list[str]] = {pod: [] for pod in targets}
-        for (pod, target), greeting in greetings:
-            if isinstance(greeting, ProbeError):
-                raise greeting
-            words = greeting.stdout.decode().split()
-            if len(words) != 3 or words[0] != target[2]:
-                raise BenchError(f"exec in {pod.identity}, {target}: {greeting.stdout!r} {greeting.stderr!r}")
-            seen[pod].append(words[1])
-        return seconds, list(seen.values())
+        seconds = time.perf_counter() - started
+        sources: dict[ProbePod, list[str]] = {pod: [] for pod in targets}
+        for (pod, target), result in results:
+            if isinstance(result, ProbeError):
+                raise result
+            fields = result.stdout.decode().split()
+            if len(fields) != 3 or fields[0] != target[2]:
+                raise BenchError(f"exec in {pod.identity}, {target}: {result.stdout!r} {result.stderr!r}")
+            sources[pod].append(fields[1])
+        return seconds, list(sources.values())
 
-    def stages(self, say: Say) -> Sample:
-        """How long each stage of a run takes here, what it costs, and how much it is about.
+    def stages(self, progress: Say) -> Sample:
+        """Measure the time (`*_s`), memory (`*_mb`) and request counts of the stages of a run.
 
-        `facts_s` is for all families but the matrix (`matrix_s`: pods with pods by three protocols, nodes with nodes by
-        two), the speed of paths, which waits rather than works, and the database. `judging_s` is for reading all of
-        them and judging them, `judging_mb` the memory of the process that does so. The matrix is full, whatever the
-        limit.
+        `matrix_s` covers the full, unsampled reachability matrix. `facts_s` covers the other families, except the
+        database and performance, which mostly waits. `judging_s` includes loading the facts.
         """
         fleet = replace(self.fleet, full_mesh_limit=len(self.pods) ** 2)
         self.mesh.fleet = fleet
         families: dict[str, object] = {}
         with counted_execs() as execs:
-            say("facts")
-            began = time.perf_counter()
+            progress("facts")
+            started = time.perf_counter()
             families[NETWORKS] = LabProvider().networks(fleet)
             for family in FAMILIES:
                 if family not in TIMED_APART:
                     families[family] = observe(family, self.mesh, self.probes)
-            facts = time.perf_counter() - began
-            say("matrix")
-            began = time.perf_counter()
+            facts = time.perf_counter() - started
+            progress("matrix")
+            started = time.perf_counter()
             matrix = observe(MATRIX, self.mesh, self.probes)
-            probing = time.perf_counter() - began
-        if unwell := [agent for agent in matrix.agents if not agent.loopback_ok]:
-            raise BenchError(f"the agent in {matrix.endpoints[unwell[0].endpoint].name}: {unwell[0].error}")
-        say("judging")
+            probing = time.perf_counter() - started
+        if failed := [agent for agent in matrix.agents if not agent.loopback_ok]:
+            raise BenchError(f"the agent in {matrix.endpoints[failed[0].endpoint].name}: {failed[0].error}")
+        progress("judging")
         judging, judging_mb, facts_mb = judge(fleet, families | {MATRIX: matrix})
         return {
             "up_s": self.up_s,
-            "place_s": self.place_s,
+            "deploy_s": self.deploy_s,
             "facts_s": facts,
             "matrix_s": probing,
             "judging_s": judging,
@@ -239,20 +236,20 @@ class BenchLab:
 
 @contextmanager
 def bench_lab(
-    name: str, say: Say, *, profile: str, size: Size, hosts: bool = True, listening: bool = False
+    name: str, progress: Say, *, profile: str, size: Size, hosts: bool = True, listening: bool = False
 ) -> Iterator[BenchLab]:
-    """A lab that ends with this process, its probe pods listening.
+    """Yield a ready lab with probe pods, and remove it on exit.
 
     Args:
-        name: tells it from the other labs of this process.
-        say: told what is being done.
-        profile: which kind of lab.
-        size: how large.
-        hosts: whether there is one more probe on each node's own network.
-        listening: whether the pods listen on PORTS too.
+        name: unique among the labs of this process.
+        progress: called with the name of each stage.
+        profile: the lab profile.
+        size: the numbers of regions, nodes and pods.
+        hosts: whether to add a host-network probe pod to each node.
+        listening: whether the pods also listen on `PORTS`.
     """
-    say("lab")
-    began = time.perf_counter()
+    progress("lab")
+    started = time.perf_counter()
     folder = state.claim(f"bench-{os.getpid()}-{name}")
     try:
         topology = TOPOLOGIES[profile](folder.path.name, regions=size.regions, nodes=size.nodes)
@@ -260,35 +257,35 @@ def bench_lab(
     except BaseException:
         state.forget(folder)
         raise
-    with ExitStack() as after:
+    with ExitStack() as cleanup:
         try:
             launcher.await_stage(lab, Stage.READY, progress=NoProgress())
-            up = time.perf_counter() - began
+            up = time.perf_counter() - started
             fleet = LabProvider().up(load_environment(folder.environment), folder=folder.path, progress=NoProgress())
             if not hosts:
                 fleet = replace(fleet, capabilities=fleet.capabilities - {Capability.NODE_PROBES})
             mesh = Mesh(fleet, folder.path.name)
-            after.callback(mesh.close)
-            say("probe pods")
-            began = time.perf_counter()
+            cleanup.callback(mesh.close)
+            progress("probe pods")
+            started = time.perf_counter()
             probes = deploy(mesh, size.per_node)
             if probes.gaps:
-                raise BenchError(f"not every probe pod came up: {probes.gaps[0].error}")
-            bench = BenchLab(lab, fleet, mesh, probes, up, time.perf_counter() - began)
+                raise BenchError(f"a probe pod did not start: {probes.gaps[0].error}")
+            bench = BenchLab(lab, fleet, mesh, probes, up, time.perf_counter() - started)
             if listening:
-                say("listeners")
+                progress("listeners")
                 bench.listen()
             yield bench
         finally:
-            # First the lab, then the mesh: closing that waits for execs, which end with the lab.
+            # Remove the lab first: closing the mesh waits for open execs.
             state.remove(lab)
 
 
 def judge(fleet: Fleet, families: dict[str, object]) -> tuple[float, float, float]:
-    """Judge these facts as `pytest --replay` does: seconds in checks, memory of the process, size of the facts (MB).
+    """Judge facts with `pytest --replay`. Return the seconds in checks, peak memory (MB) and size of the facts (MB).
 
     Raises:
-        BenchError: there was no report.
+        BenchError: the replay wrote no report.
     """
     with tempfile.TemporaryDirectory(prefix="meshproof-bench-") as scratch:
         recording, reports = Path(scratch, "recording"), Path(scratch, "reports")
@@ -300,39 +297,39 @@ def judge(fleet: Fleet, families: dict[str, object]) -> tuple[float, float, floa
         size = sum(file.stat().st_size for file in (recording / "facts").iterdir())
         argv = [sys.executable, "-c", _PYTEST_WITH_PEAK, "suites/", "-n", "0", "-q"]
         argv += ["--replay", str(recording), "--reports", str(reports)]
-        done = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, timeout=JUDGED_WITHIN_S, check=False)
+        result = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, timeout=JUDGED_WITHIN_S, check=False)
         report = reports / "latest" / "compliance.json"
         if not report.exists():
-            raise BenchError(f"judging ended with {done.returncode} and no report")
+            raise BenchError(f"the replay exited with {result.returncode} and no report")
         rows = json.loads(report.read_text())["requirements"]
-        peak_kb = int(done.stdout.rpartition("VmHWM:")[2].split()[0])
+        peak_kb = int(result.stdout.rpartition("VmHWM:")[2].split()[0])
         return sum(test["seconds"] for row in rows for test in row["tests"]), peak_kb / 1024, size / 1e6
 
 
 @contextmanager
 def counted_execs() -> Iterator[list[str]]:
-    """Every exec in the body, by the pod it went to."""
+    """Yield a list that records the pod name of every exec."""
     execs: list[str] = []
-    plain = Cluster.exec
+    original = Cluster.exec
 
     def counting(cluster: Cluster, namespace: str, pod: str, *arguments: Any, **options: Any) -> Any:
         execs.append(pod)
-        return plain(cluster, namespace, pod, *arguments, **options)
+        return original(cluster, namespace, pod, *arguments, **options)
 
     Cluster.exec = counting  # type: ignore[assignment, method-assign]
     try:
         yield execs
     finally:
-        Cluster.exec = plain  # type: ignore[assignment, method-assign]
+        Cluster.exec = original  # type: ignore[assignment, method-assign]
 
 
 def tcp_probes(targets: Sequence[Target]) -> Operation:
-    """One batch of TCP probes."""
+    """Return the agent operation for one batch of TCP probes."""
     return {"op": "probe", "batches": [{"kind": "tcp", "targets": targets, "timeout": PROBE_TIMEOUT_S}]}
 
 
 def others(pod: ProbePod, pods: Sequence[ProbePod], ports: Sequence[int]) -> list[Target]:
-    """All other pods on these ports, beginning with the successor, so that not all knock at the same door at once."""
-    own = pods.index(pod)
-    peers = [*pods[own + 1 :], *pods[:own]]
+    """Return all other pods as targets, rotated so that the agents do not all start with the same listener."""
+    index = pods.index(pod)
+    peers = [*pods[index + 1 :], *pods[:index]]
     return [(str(peer.address), port, peer.identity) for port in ports for peer in peers]

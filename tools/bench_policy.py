@@ -1,22 +1,17 @@
-"""A large world of policies, and how long it takes to analyse it: which rules are dead, and why.
+"""Benchmark dead rule analysis on 2,000 policies and 10,000 pods in three clusters.
 
-Two thousand policies over ten thousand pods of three clusters, drawn with a fixed seed: each service has policies of
-its own, a few are for everybody, and one rule in eight repeats what stands before it or asks for somebody who is not
-there, because rules that are dead take the longest to be called so.
+The input is generated from a fixed seed. Most policies select one service; a few select many. One rule in eight repeats
+a peer or selects no pod, because dead rules are the most expensive to prove.
 """
 
 from __future__ import annotations
 
-import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address
-from pathlib import Path
 from random import Random
 from typing import Any
-
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from analysis.policy.calico.dead_rules import dead_rules_of_calico
 from analysis.policy.dead_rules import dead_rules_of_union
@@ -42,7 +37,7 @@ Spec = Mapping[str, Any]
 
 @dataclass(frozen=True)
 class _Language:
-    """How an engine says things."""
+    """The policy kind, analysis function and spec generator of an engine."""
 
     kind: PolicyKind
     dead_rules: Callable[[World], tuple[DeadRule, ...]]
@@ -50,21 +45,21 @@ class _Language:
 
 
 def measure(engine: Engine) -> float:
-    """Seconds of processor time that it takes to find the dead rules of such a world."""
-    world = large_world(engine)
-    began = time.process_time()
-    _LANGUAGES[engine].dead_rules(world)
-    return time.process_time() - began
+    """Return the CPU time of the analysis in seconds."""
+    model = large_world(engine)
+    started = time.process_time()
+    _LANGUAGES[engine].dead_rules(model)
+    return time.process_time() - started
 
 
 def large_world(engine: Engine, policies: int = POLICIES, pods: int = PODS) -> World:
-    """The world, or a smaller one of the same making."""
-    random, language = Random(_SEED), _LANGUAGES[engine]
+    """Generate pods and policies for an engine."""
+    random, setup = Random(_SEED), _LANGUAGES[engine]
     return World(
         engine=engine,
         endpoints=tuple(_pod(random, number) for number in range(pods)),
         policies=tuple(
-            Policy(_CLUSTERS[number % 3], language.kind, f"policy-{number}", (language.spec(random, number),))
+            Policy(_CLUSTERS[number % 3], setup.kind, f"policy-{number}", (setup.spec(random, number),))
             for number in range(policies)
         ),
         namespaces={(cluster, f"team-{team}"): {"team": str(team)} for cluster in _CLUSTERS for team in range(40)},
@@ -91,28 +86,32 @@ def _pod(random: Random, number: int) -> Endpoint:
 
 
 def _drawn(random: Random, number: int) -> Iterator[tuple[str, str, list[int]]]:
-    """What the rules of a policy are about: two labels of the peer, and ports."""
-    for place in range(4):
+    """Yield the peer's `app` label, its `stage` label and the ports of each rule."""
+    for index in range(4):
         service = f"service-{random.randrange(_SERVICES)}"
         if random.random() < 1 / 8:
-            service = random.choice(("service-0", "nobody"))
-        yield service, random.choice(("test", "staging", "production")), [8080 + number % 5, 9000 + place]
+            service = random.choice(("service-0", "nonexistent"))
+        yield service, random.choice(("test", "staging", "production")), [8080 + number % 5, 9000 + index]
 
 
 def _calico(random: Random, number: int) -> Spec:
-    def rules(side: str) -> list[dict[str, Any]]:
-        found = []
+    def rules(peer_field: str) -> list[dict[str, Any]]:
+        generated = []
         for service, stage, ports in _drawn(random, number):
-            ends: dict[str, dict[str, Any]] = {"source": {}, "destination": {"ports": ports}}
-            ends[side]["selector"] = f'app == "{service}" && stage in {{"{stage}", "production"}}'
+            entities: dict[str, dict[str, Any]] = {"source": {}, "destination": {"ports": ports}}
+            entities[peer_field]["selector"] = f'app == "{service}" && stage in {{"{stage}", "production"}}'
             action = "Deny" if random.random() < 1 / 10 else "Allow"
-            found.append({"action": action, "protocol": "TCP"} | {name: end for name, end in ends.items() if end})
-        return found
+            generated.append(
+                {"action": action, "protocol": "TCP"} | {name: entity for name, entity in entities.items() if entity}
+            )
+        return generated
 
-    own = f'app == "service-{number % _SERVICES}"' if number % 50 else f'stage == "production" && version != "{number}"'
+    selector = (
+        f'app == "service-{number % _SERVICES}"' if number % 50 else f'stage == "production" && version != "{number}"'
+    )
     return {
         "order": number % 90,
-        "selector": own,
+        "selector": selector,
         "types": ["Ingress", "Egress"],
         "ingress": rules("source"),
         "egress": rules("destination"),
@@ -134,10 +133,10 @@ def _cilium(random: Random, number: int) -> Spec:
             for service, stage, ports in _drawn(random, number)
         ]
 
-    own = {"app": f"service-{number % _SERVICES}"} if number % 50 else {"stage": "production"}
+    selector = {"app": f"service-{number % _SERVICES}"} if number % 50 else {"stage": "production"}
     denied = {"ingressDeny": rules("fromEndpoints")[:1]} if number % 5 == 0 else {}
     return {
-        "endpointSelector": {"matchLabels": own},
+        "endpointSelector": {"matchLabels": selector},
         "ingress": rules("fromEndpoints"),
         "egress": rules("toEndpoints"),
         **denied,

@@ -1,8 +1,8 @@
-"""Draw what `make bench` measured of growth: `docs/internals/performance/*.svg`.
+"""Plot the scaling results of `make bench` to `docs/internals/performance/*.svg`.
 
     python tools/plots.py [BENCH_JSON]
 
-The pictures have no background and middling colours, so that they can be read on light pages and on dark ones.
+A transparent background and mid-tone colours keep the plots legible in light and dark themes.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from matplotlib import pyplot as plt
 ROOT = Path(__file__).resolve().parent.parent
 FOLDER = ROOT / "docs/internals/performance"
 REGIONS, NODES_IN_REGION = 3, 3
-"""Growth in pods is drawn for labs of so many regions, growth in regions for labs of so many nodes in each."""
+"""The fixed region count when scaling pods, and the fixed nodes per region when scaling regions."""
 
 Point: TypeAlias = dict[str, float]
 Growth: TypeAlias = dict[str, list[Point]]
@@ -56,7 +56,7 @@ STYLE = {
 }
 STAGES = {
     "up_s": "lab up",
-    "place_s": "probe pods",
+    "deploy_s": "probe pods",
     "facts_s": "facts",
     "matrix_s": "probes",
     "judging_s": "judging",
@@ -67,16 +67,16 @@ WORK = {"probes": "probes", "execs": "execs"}
 
 @dataclass(frozen=True)
 class Picture:
-    """One picture: a panel for each profile, a curve for each quantity.
+    """A plot with one panel per profile and one curve per metric.
 
     Attributes:
-        name: of its file.
-        along: the quantity on the horizontal axis.
-        label: what that is, in words.
-        curves: the quantities, in words.
-        unit: of the vertical axis.
-        drawn: which measurements it shows.
-        logarithmic: whether both axes are, so that slopes tell powers.
+        name: the file name without its suffix.
+        x_key: the metric on the x axis.
+        x_label: the label of the x axis.
+        curves: legend labels by metric.
+        unit: the label of the y axis.
+        includes: selects the data points.
+        logarithmic: whether both axes are logarithmic.
     """
 
     name: str
@@ -106,24 +106,24 @@ PICTURES = (
 )
 
 
-def draw(picture: Picture, growth: Growth) -> bytes:
-    """The picture as SVG, the same bytes for the same measurements."""
+def draw(plot: Picture, growth: Growth) -> bytes:
+    """Render a plot as reproducible SVG."""
     figure, panels = plt.subplots(
         1, len(growth), figsize=(3.6 * len(growth) + 1.2, 2.5), sharey=True, squeeze=False, layout="constrained"
     )
     for panel, (profile, points) in zip(panels[0], growth.items(), strict=True):
-        shown = sorted(filter(picture.drawn, points), key=lambda point: point[picture.along])
-        places = [point[picture.along] for point in shown]
-        for (quantity, words), colour in zip(picture.curves.items(), COLOURS, strict=False):
-            panel.plot(places, [point[quantity] for point in shown], "o-", color=colour, label=words)
-        if picture.logarithmic:
+        selected = sorted(filter(plot.drawn, points), key=lambda point: point[plot.along])
+        ticks = [point[plot.along] for point in selected]
+        for (metric, legend), colour in zip(plot.curves.items(), COLOURS, strict=False):
+            panel.plot(ticks, [point[metric] for point in selected], "o-", color=colour, label=legend)
+        if plot.logarithmic:
             panel.set(xscale="log", yscale="log")
             panel.minorticks_off()
-        panel.set_xticks(places, [f"{place:g}" for place in places])
-        panel.set(title=profile, xlabel=picture.label)
-    panels[0][0].set_ylabel(picture.unit)
+        panel.set_xticks(ticks, [f"{tick:g}" for tick in ticks])
+        panel.set(title=profile, xlabel=plot.label)
+    panels[0][0].set_ylabel(plot.unit)
     figure.legend(*panels[0][0].get_legend_handles_labels(), loc="outside right center")
-    if not picture.logarithmic:
+    if not plot.logarithmic:
         panels[0][0].set_ylim(bottom=0)
     svg = BytesIO()
     figure.savefig(svg, format="svg", transparent=True, metadata={"Date": None, "Creator": None})
@@ -132,19 +132,19 @@ def draw(picture: Picture, growth: Growth) -> bytes:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Read the measurements and write the pictures."""
-    parser = argparse.ArgumentParser("plots", description="Draw what `make bench` measured of growth.")
+    """Read `bench.json` and write the plots."""
+    parser = argparse.ArgumentParser("plots", description="Plot the scaling results of `make bench`.")
     parser.add_argument("measured", metavar="BENCH_JSON", nargs="?", type=Path, default=ROOT / "reports" / "bench.json")
     source = parser.parse_args(arguments).measured
     try:
         growth: Growth = json.loads(source.read_text())["growth"]
     except (OSError, ValueError, KeyError) as error:
-        print(f"plots: {source} holds no measurements of growth ({error!r}); `make bench` makes them", file=sys.stderr)
+        print(f"plots: {source} has no scaling data ({error!r}); run `make bench` first", file=sys.stderr)
         return 1
     FOLDER.mkdir(exist_ok=True)
     with mpl.rc_context(STYLE):
-        for picture in PICTURES:
-            (FOLDER / f"{picture.name}.svg").write_bytes(draw(picture, growth))
+        for plot in PICTURES:
+            (FOLDER / f"{plot.name}.svg").write_bytes(draw(plot, growth))
     return 0
 
 

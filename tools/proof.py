@@ -1,6 +1,6 @@
-"""The proof as it is written down: what came of each trial, at which code, and in how many tries.
+"""Store and render fault injection results as `proof.json` and `proof.md`.
 
-It is written anew after each trial, so that a proof that is broken off has lost nothing, and read by one that goes on.
+Both files are rewritten after every trial, so that an interrupted run can be resumed.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ ROOT = Path(__file__).resolve().parent.parent
 CODE = (
     "analysis",
     "fixtures",
+    "gathering",
     "kube",
     "lab",
     "meshproof",
@@ -31,36 +32,36 @@ CODE = (
     "scenarios",
     "probes",
     "provision",
+    "storage",
     "suites",
     "tools",
     "conftest.py",
     "pyproject.toml",
 )
-"""What a trial's outcome depends on, below the project's folder."""
+"""The paths on which the outcome of a trial depends, relative to the project root."""
 
 Kind: TypeAlias = tuple[str, bool]
-"""Of a lab: its profile, and whether its database runs."""
+"""A lab's profile, and whether it runs the database."""
 
 Catalogues: TypeAlias = Mapping[str, Sequence[Fault]]
 """Faults by profile."""
 
 HEADINGS = (
-    *("fault", "what is broken", "requirement", "killed", "found by"),
-    *("layer", "named", "follows", "false alarms", "tries", "s"),
+    *("fault", "summary", "requirement", "killed", "found by"),
+    *("layer", "diagnosed", "follows", "false alarms", "tries", "s"),
 )
-"""Of the table of faults."""
 
 NOT_TRIED = "not tried"
-"""How the error of a fault without a trial begins."""
+"""The error prefix of a fault that has no trial."""
 
 
 @dataclass(frozen=True)
 class Revision:
-    """The code that a trial was made with.
+    """The version of the code in a trial.
 
     Attributes:
-        commit: the commit that was checked out, "" outside a git checkout.
-        code: digest of the code itself, changes that are in no commit included.
+        commit: HEAD, or "" outside a git checkout.
+        code: digest of the source files, including uncommitted changes.
     """
 
     commit: str = ""
@@ -68,7 +69,7 @@ class Revision:
 
 
 def revision_of(root: Path = ROOT) -> Revision:
-    """The code that is there now."""
+    """Return the revision of the working tree."""
     git = subprocess.run(["git", "rev-parse", "HEAD"], cwd=root, capture_output=True, text=True, check=False)
     digest = hashlib.sha256()
     for name in CODE:
@@ -80,20 +81,19 @@ def revision_of(root: Path = ROOT) -> Revision:
 
 @dataclass(frozen=True)
 class Trial:
-    """What came of one fault.
+    """The result of running the suites against one fault.
 
     Attributes:
-        killed: its requirement was found violated.
-        verdicts: every requirement that was neither met nor without a say, with its verdict.
-        red: every check that found a violation, and its requirement.
-        unexpected: those requirements that turned and that the fault does not explain.
-        layer_named: the layer that the report gave as root cause, None when it gave none.
-        cpu: processor time of the run of the suites, in seconds; what the lab took for it is not in it.
-        error: why the trial could not be held, "" when it was.
-        narrow: only the requirement that the fault breaks was looked at.
-        unlooked: requirements that the run had no verdict on, or left some checks of out.
-        revision: the code it was made with.
-        earlier: how it went before with that code, in the order of the tries.
+        killed: whether the fault's requirement was violated.
+        verdicts: the verdict of each failing requirement, by id.
+        violated_checks: requirement ids by the node id of each check that reported a violation.
+        unexpected: failing requirements that the fault does not explain (false alarms).
+        layer_named: the root cause layer in the report, if any.
+        cpu: CPU seconds of the pytest run, excluding the lab.
+        error: why the trial did not complete, or "".
+        narrow: whether only the fault's requirement was checked.
+        unchecked: requirements without a verdict or with deselected checks.
+        earlier: summaries of previous attempts, oldest first.
     """
 
     fault: Fault
@@ -113,68 +113,73 @@ class Trial:
 
     @property
     def flawless(self) -> bool:
-        """Killed, nothing else turned, and the trial itself went well."""
+        """Whether the fault was killed without a false alarm or an error."""
         return self.killed and not self.unexpected and not self.error
 
     @property
     def found_by(self) -> list[str]:
-        """The checks of its requirement that found the fault, by their functions' names."""
-        return [check.rpartition("::")[2] for check, of in self.red.items() if of == self.fault.requirement]
+        """The function names of the checks of the fault's requirement that reported a violation."""
+        return [
+            check.rpartition("::")[2]
+            for check, requirement in self.red.items()
+            if requirement == self.fault.requirement
+        ]
 
     @property
     def layer_right(self) -> bool:
-        """The diagnosis named the layer that the fault sits in."""
+        """Whether root cause analysis reported the fault's layer."""
         return self.layer_named == self.fault.layer.value
 
     @property
     def held(self) -> bool:
-        """It was tried at all."""
+        """Whether the trial was run."""
         return not self.error.startswith(NOT_TRIED)
 
     @property
     def told(self) -> str:
-        """How it went, in a few words."""
+        """The result in one line."""
         alarms = f", false alarms: {', '.join(self.unexpected)}" if self.unexpected else ""
-        trouble = f", {self.error.splitlines()[0]}" if self.error else ""
-        return f"{'killed' if self.killed else 'survived'}{alarms}{trouble}"
+        error = f", {self.error.splitlines()[0]}" if self.error else ""
+        return f"{'killed' if self.killed else 'survived'}{alarms}{error}"
 
     @property
     def tries(self) -> tuple[str, ...]:
-        """How it went each time that it was held, this one included."""
+        """The summaries of all attempts, including this one."""
         return (*self.earlier, self.told) if self.held else ()
 
 
 def as_data(
-    trials: Sequence[Trial], unharmed: Mapping[Kind, Mapping[str, str]], seconds: float, code: str = ""
+    trials: Sequence[Trial], baseline: Mapping[Kind, Mapping[str, str]], seconds: float, code: str = ""
 ) -> dict[str, Any]:
-    """The proof as `proof.json` holds it.
+    """Return the content of `proof.json`.
+
+    `uncovered` lists the baseline requirements without a killed fault, and `never_red` the baseline checks that no
+    fault made fail.
 
     Args:
-        trials: in the order of the catalogues.
-        unharmed: the checks that the suites make on unharmed labs and their requirements, by kind of lab. Requirements
-            that no fault kills are listed as `uncovered`, and checks that no fault turns red as `never_red`: a
-            requirement may have several.
-        seconds: that the whole took.
-        code: the digest of the code that the unharmed labs were looked at with.
+        trials: in catalogue order.
+        baseline: for each kind of lab, the checks that pass without a fault and their requirement ids.
+        seconds: the total elapsed time.
+        code: the source digest of the baseline runs.
     """
     profiles = {}
-    for profile in dict.fromkeys([*(kind[0] for kind in unharmed), *(trial.profile for trial in trials)]):
-        held = [trial for trial in trials if trial.profile == profile]
-        killed = {trial.fault.requirement for trial in held if trial.killed}
+    for profile in dict.fromkeys([*(kind[0] for kind in baseline), *(trial.profile for trial in trials)]):
+        profile_trials = [trial for trial in trials if trial.profile == profile]
+        killed = {trial.fault.requirement for trial in profile_trials if trial.killed}
         checked = {
-            requirement for kind, known in unharmed.items() if kind[0] == profile for requirement in known.values()
+            requirement for kind, checks in baseline.items() if kind[0] == profile for requirement in checks.values()
         }
-        profiles[profile] = {**_figures(held), "uncovered": sorted(checked - killed)}
-    made = {check for known in unharmed.values() for check in known}
+        profiles[profile] = {**_figures(profile_trials), "uncovered": sorted(checked - killed)}
+    all_checks = {check for checks in baseline.values() for check in checks}
     return {
         "faults": [_entry(trial) for trial in trials],
         **_figures(trials),
-        "uncovered": sorted({requirement for each in profiles.values() for requirement in each["uncovered"]}),
-        "never_red": sorted(made - {check for trial in trials for check in trial.red}),
+        "uncovered": sorted({requirement for item in profiles.values() for requirement in item["uncovered"]}),
+        "never_red": sorted(all_checks - {check for trial in trials for check in trial.red}),
         "profiles": profiles,
-        "unharmed": [
+        "baseline": [
             {"profile": profile, "database": database, "code": code, "checked": dict(sorted(checked.items()))}
-            for (profile, database), checked in unharmed.items()
+            for (profile, database), checked in baseline.items()
         ],
         "seconds": round(seconds, 1),
     }
@@ -187,7 +192,7 @@ def _entry(trial: Trial) -> dict[str, Any]:
         "requirement": trial.fault.requirement,
         "killed": trial.killed,
         "expected": sorted({trial.fault.requirement} | trial.fault.follows),
-        "turned": trial.verdicts,
+        "verdicts": trial.verdicts,
         "red": trial.red,
         "unexpected": list(trial.unexpected),
         "layer": trial.fault.layer.value,
@@ -196,7 +201,7 @@ def _entry(trial: Trial) -> dict[str, Any]:
         "cpu_seconds": round(trial.cpu, 2),
         "error": trial.error,
         "narrow": trial.narrow,
-        "not_looked_at": list(trial.unlooked),
+        "not_checked": list(trial.unlooked),
         "commit": trial.revision.commit,
         "code": trial.revision.code,
         "tries": len(trial.tries),
@@ -215,29 +220,29 @@ def _figures(trials: Sequence[Trial]) -> dict[str, Any]:
 
 @dataclass(frozen=True)
 class Past:
-    """An earlier proof.
+    """The results of an earlier run.
 
     Attributes:
-        trials: by profile and name of the fault.
-        unharmed: the checks that it made on unharmed labs and their requirements, by kind of lab.
-        seconds: that it took.
+        trials: by (profile, fault name).
+        baseline: see `as_data`.
+        seconds: the elapsed time.
     """
 
     trials: Mapping[tuple[str, str], Trial] = field(default_factory=dict)
-    unharmed: Mapping[Kind, Mapping[str, str]] = field(default_factory=dict)
+    baseline: Mapping[Kind, Mapping[str, str]] = field(default_factory=dict)
     seconds: float = 0.0
 
 
 def read(folder: Path, catalogues: Catalogues, code: str | None, *, narrow: bool) -> Past:
-    """What an earlier proof found of these faults: with this code (any, when None) and looking as far.
+    """Load the results in `folder` that match the catalogues, `narrow` and the source digest `code` (None: any).
 
     Raises:
-        ValueError: what is there is no proof.
+        ValueError: `proof.json` is malformed.
     """
     path = folder / "proof.json"
     if not path.exists():
         return Past()
-    faults = {(profile, fault.name): fault for profile, held in catalogues.items() for fault in held}
+    faults = {(profile, fault.name): fault for profile, catalogue in catalogues.items() for fault in catalogue}
     try:
         data = json.loads(path.read_text(encoding="utf-8"))
         trials = {}
@@ -245,61 +250,61 @@ def read(folder: Path, catalogues: Catalogues, code: str | None, *, narrow: bool
             fault = faults.get((entry["profile"], entry["name"]))
             if fault and entry["tries"] and entry["narrow"] == narrow and code in (None, entry["code"]):
                 trials[entry["profile"], fault.name] = _trial(entry, fault)
-        unharmed = {
-            (each["profile"], each["database"]): dict(each["checked"])
-            for each in data["unharmed"]
-            if code in (None, each["code"])
+        baseline = {
+            (item["profile"], item["database"]): dict(item["checked"])
+            for item in data["baseline"]
+            if code in (None, item["code"])
         }
-        return Past(trials, unharmed, float(data["seconds"]))
+        return Past(trials, baseline, float(data["seconds"]))
     except (AttributeError, KeyError, TypeError, ValueError) as error:
-        raise ValueError(f"{path} is no proof that can be gone on with ({type(error).__name__}: {error})") from error
+        raise ValueError(f"cannot resume: {path} is malformed ({type(error).__name__}: {error})") from error
 
 
 class Record:
-    """A proof that is being made. Every addition is on the disk before `add` returns; threads may share it."""
+    """Thread-safe results of the current run. Every addition is written to disk immediately."""
 
-    def __init__(self, folder: Path, catalogues: Catalogues, revision: Revision, past: Past | None = None) -> None:
+    def __init__(self, folder: Path, catalogues: Catalogues, revision: Revision, previous: Past | None = None) -> None:
         self._folder = folder
         self._catalogues = catalogues
         self._revision = revision
-        past = past or Past()
-        self._trials = dict(past.trials)
-        self._unharmed = dict(past.unharmed)
-        self._began = time.monotonic() - past.seconds
+        previous = previous or Past()
+        self._trials = dict(previous.trials)
+        self._baseline = dict(previous.baseline)
+        self._began = time.monotonic() - previous.seconds
         self._lock = threading.Lock()
 
     def clean(self, profile: str, fault: Fault) -> bool:
-        """A flawless trial of that fault is known."""
+        """Return whether a fault has a passing trial."""
         trial = self._trials.get((profile, fault.name))
         return trial is not None and trial.flawless
 
-    def knows_unharmed(self, kind: Kind) -> bool:
-        """A lab of that kind has been looked at before anything was planted in it."""
-        return kind in self._unharmed
+    def knows_baseline(self, kind: Kind) -> bool:
+        """Return whether a baseline run is recorded for this kind of lab."""
+        return kind in self._baseline
 
     def add(self, trial: Trial) -> None:
-        """One more trial, which takes the place of an earlier one of the same fault, and tells of it."""
+        """Record a trial. It replaces any previous trial of the fault and keeps that trial's summary."""
         with self._lock:
             key = (trial.profile, trial.fault.name)
             earlier = self._trials[key].tries if key in self._trials else ()
             self._trials[key] = replace(trial, revision=self._revision, earlier=earlier)
             self._write()
 
-    def add_unharmed(self, kind: Kind, checked: Mapping[str, str]) -> None:
-        """The checks that the suites make on an unharmed lab of that kind, and the requirement of each."""
+    def add_baseline(self, kind: Kind, checked: Mapping[str, str]) -> None:
+        """Record the checks that pass on a healthy lab, with their requirement ids."""
         with self._lock:
-            self._unharmed[kind] = checked
+            self._baseline[kind] = checked
             self._write()
 
     def write(self) -> None:
-        """Write `proof.json` and `proof.md`, each whole or not at all."""
+        """Write `proof.json` and `proof.md`, each atomically."""
         with self._lock:
             self._write()
 
     @property
     def trials(self) -> list[Trial]:
-        """What came of each fault, in the order of the catalogues."""
-        missing = f"{NOT_TRIED}: broken off before, or its lab did not stand or found itself in disorder"
+        """The trial of each fault in catalogue order, with placeholders for those not run."""
+        missing = f"{NOT_TRIED}: the run was interrupted, or the lab did not start or failed its baseline"
         return [
             self._trials.get((profile, fault.name), Trial(fault, profile, error=missing))
             for profile, faults in self._catalogues.items()
@@ -308,8 +313,8 @@ class Record:
 
     @property
     def data(self) -> dict[str, Any]:
-        """The proof as `proof.json` holds it."""
-        return as_data(self.trials, self._unharmed, time.monotonic() - self._began, self._revision.code)
+        """The content of `proof.json`."""
+        return as_data(self.trials, self._baseline, time.monotonic() - self._began, self._revision.code)
 
     def _write(self) -> None:
         data = self.data
@@ -318,27 +323,27 @@ class Record:
 
 
 def _trial(entry: dict[str, Any], fault: Fault) -> Trial:
-    # Judged anew by what the fault says now: its catalogue may have been mended since.
+    # Re-evaluate against the current catalogue, whose expectations may have changed.
     return Trial(
         fault,
         entry["profile"],
-        killed=entry["turned"].get(fault.requirement) == Outcome.VIOLATED.value,
-        verdicts=entry["turned"],
+        killed=entry["verdicts"].get(fault.requirement) == Outcome.VIOLATED.value,
+        verdicts=entry["verdicts"],
         red=entry["red"],
-        unexpected=tuple(sorted(set(entry["turned"]) - {fault.requirement} - fault.follows)),
+        unexpected=tuple(sorted(set(entry["verdicts"]) - {fault.requirement} - fault.follows)),
         layer_named=entry["layer_named"],
         seconds=entry["seconds"],
         cpu=entry["cpu_seconds"],
         error=entry["error"],
         narrow=entry["narrow"],
-        unlooked=tuple(entry["not_looked_at"]),
+        unlooked=tuple(entry["not_checked"]),
         revision=Revision(entry["commit"], entry["code"]),
         earlier=tuple(entry["earlier"]),
     )
 
 
 def as_markdown(trials: Sequence[Trial], data: dict[str, Any]) -> str:
-    """The proof for people: the figures, and for each profile the faults and the table of faults by requirements."""
+    """Render `proof.md`: the totals and, per profile, the trials and a matrix of faults by requirements."""
     lines = [
         "# Proof that the checks can fail",
         "",
@@ -348,24 +353,24 @@ def as_markdown(trials: Sequence[Trial], data: dict[str, Any]) -> str:
         f"The diagnosis names the layer of {sum(t.layer_right for t in trials)} of {len(trials)} faults "
         f"({data['layers_right']:.0%}).",
         "",
-        "A fault is killed when the requirement it breaks is found violated. Requirements that follow from it may turn",
-        "as well; any other that turns is a false alarm. That nothing else turned is said of what a trial looked at:",
-        "`not_looked_at` in `proof.json` names the rest.",
+        "A fault is killed when its requirement is violated. Its declared consequences may also fail; any other",
+        "failing requirement is a false alarm. `not_checked` in `proof.json` lists the requirements that a trial",
+        "did not fully check.",
     ]
     commits = sorted({trial.revision.commit[:12] for trial in trials if trial.held and trial.revision.commit})
     if commits:
         lines += ["", f"Tried at commit {', '.join(commits)}."]
-    if again := [trial for trial in trials if len(trial.tries) > 1]:
+    if retried := [trial for trial in trials if len(trial.tries) > 1]:
         lines += ["", "Tried more than once:", ""]
-        lines += [f"- {trial.fault.name} ({trial.profile}): {'; then '.join(trial.tries)}" for trial in again]
+        lines += [f"- {trial.fault.name} ({trial.profile}): {'; then '.join(trial.tries)}" for trial in retried]
     if data["never_red"]:
-        lines += ["", "Checks that no fault turned red:", "", *(f"- `{check}`" for check in data["never_red"])]
-    for profile, figures in data["profiles"].items():
-        lines += ["", f"## {profile}", "", *_profile([t for t in trials if t.profile == profile], figures)]
+        lines += ["", "Checks that detected no fault:", "", *(f"- `{check}`" for check in data["never_red"])]
+    for profile, totals in data["profiles"].items():
+        lines += ["", f"## {profile}", "", *_profile([t for t in trials if t.profile == profile], totals)]
     return "\n".join(lines) + "\n"
 
 
-def _profile(trials: Sequence[Trial], figures: dict[str, Any]) -> Iterator[str]:
+def _profile(trials: Sequence[Trial], totals: dict[str, Any]) -> Iterator[str]:
     yield f"| {' | '.join(HEADINGS)} |"
     yield "|" + " --- |" * len(HEADINGS)
     for trial in trials:
@@ -377,16 +382,16 @@ def _profile(trials: Sequence[Trial], figures: dict[str, Any]) -> Iterator[str]:
             f"{'the same' if trial.layer_right else (trial.layer_named or 'none').upper()} | "
             f"{follows or '-'} | {alarms} | {len(trial.tries)} | {trial.seconds:.1f} |"
         )
-    turned = sorted({requirement for trial in trials for requirement in trial.verdicts})
-    yield from ("", "Faults by requirements: V violated, i inconclusive, blank as planned.", "")
-    yield "| fault | " + " | ".join(turned) + " |"
-    yield "| --- |" + " --- |" * len(turned)
+    failing = sorted({requirement for trial in trials for requirement in trial.verdicts})
+    yield from ("", "Faults by requirements: V violated, i inconclusive, blank not failing.", "")
+    yield "| fault | " + " | ".join(failing) + " |"
+    yield "| --- |" + " --- |" * len(failing)
     letters = {Outcome.VIOLATED.value: "V", Outcome.INCONCLUSIVE.value: "i"}
     for trial in trials:
-        cells = (letters.get(trial.verdicts.get(requirement, ""), " ") for requirement in turned)
+        cells = (letters.get(trial.verdicts.get(requirement, ""), " ") for requirement in failing)
         yield f"| {trial.fault.name} | " + " | ".join(cells) + " |"
-    if figures["uncovered"]:
-        yield from ("", "Checked, and not turned red by any fault: " + ", ".join(figures["uncovered"]))
-    problems = [f"- {trial.fault.name}: {trial.error}" for trial in trials if trial.error]
-    if problems:
-        yield from ("", "Trials that could not be held:", "", *problems)
+    if totals["uncovered"]:
+        yield from ("", "Checked requirements without a killed fault: " + ", ".join(totals["uncovered"]))
+    errors = [f"- {trial.fault.name}: {trial.error}" for trial in trials if trial.error]
+    if errors:
+        yield from ("", "Trials that did not complete:", "", *errors)

@@ -1,19 +1,14 @@
-"""Prove that every check can fail: plant each fault of the catalogue in a lab, run the suites, and compare.
-
-A fault counts as killed when its requirement is found violated. Every other requirement that turns, and does not
-follow from the first, is a false alarm. The result goes to `reports/proof.json` and `reports/proof.md`; what was seen
-of a trial that surprised is kept in `reports/proof/PROFILE/FAULT/`.
+"""Prove that every check can fail: plant each fault in a lab, run the suites, and compare the verdicts.
 
     python tools/prove.py [--profile NAME ...] [--fault NAME ...] [--sample N] [--labs N] [--narrow] [--reports DIR]
                           [--resume [--any-code]]
 
-Both files are written after each trial. `--resume` goes on with a proof that was broken off: it tries what has no clean
-result with the code that is there now. Nothing is tried again otherwise, and whatever is says how it went before.
+A fault is killed when its requirement is violated. Any other failing requirement outside `Fault.follows` is a false
+alarm. Results go to `reports/proof.json` and `reports/proof.md`, and the evidence of unexpected results to
+`reports/proof/PROFILE/FAULT/`. See docs/internals/fault-injection.md.
 
-The first line of the diagnosis should name the layer that the fault sits in; the table says where it does not.
-
-Exit code: 0 when all faults were killed without a false alarm, and the diagnosis named the right layer of at least 95 %
-of them; 1 otherwise, 4 for a mistake in the arguments, 130 when it was broken off.
+Exit code: 0 if all faults were killed without a false alarm and the root cause layer was correct for at least 95%; 1
+otherwise; 4 for an unknown fault or unreadable results; 130 if interrupted.
 """
 
 from __future__ import annotations
@@ -57,25 +52,25 @@ LABS = 3
 CONFIRM_WITHIN = timedelta(seconds=20)
 HEAL_WITHIN = timedelta(seconds=60)
 DATABASE_WITHIN = timedelta(seconds=120)
-"""How long the database may take until it is whole: at the lab's start, and after a fault."""
+"""How long the database may take to become healthy, at lab start and after a fault."""
 REPORTS = ROOT / "reports"
 EVIDENCE = "proof"
-"""Folder for what is kept of runs that did not go as foreseen: a folder for each."""
+"""The directory for the evidence of unexpected results."""
 
 LAYERS_RIGHT = 0.95
-"""The share of faults whose layer the diagnosis has to name."""
+"""The fraction of faults for which root cause analysis must report the correct layer."""
 
 OUTAGES = "DB-SURV"
-"""The area whose requirements are seen in outages."""
+"""The area whose checks need outages."""
 
 POLICY = "NET-POL"
-"""The area whose checks cost as much as all others: pods that wear roles' labels come and go for them."""
+"""Its checks create and delete labelled pods, and cost as much as all other areas together."""
 
 EVERY = 5
-"""One in so many faults of other areas is tried against the checks of policy, too."""
+"""One in this many faults of other areas also runs the policy checks."""
 
 UNREAD = ("--alluredir=", "--junitxml=")
-"""Switches off the reports that nobody reads of a trial."""
+"""Disables the reports that trials do not use."""
 
 SUITE_TIMEOUT = timedelta(minutes=10)
 NO_SAY = {Outcome.NOT_APPLICABLE.value, Outcome.NOT_COVERED.value, Outcome.NOT_TESTED.value}
@@ -94,17 +89,17 @@ class SuiteRun:
 
     @property
     def rows(self) -> list[dict[str, Any]]:
-        """What it says of each requirement."""
+        """The report entry of each requirement."""
         rows: list[dict[str, Any]] = self.report["requirements"]
         return rows
 
     @property
     def turned(self) -> dict[str, str]:
-        """The requirements that are neither met nor without a say, with their verdicts."""
+        """The verdicts of the failing requirements, by id."""
         return {row["id"]: row["verdict"] for row in self.rows if row["verdict"] not in HARMLESS}
 
     def checks(self, verdict: Outcome) -> dict[str, str]:
-        """The checks that came to this verdict, and the requirement of each; one with parameters is one check."""
+        """Return the requirement id of each check with this verdict, by node id without parameters."""
         return {
             test["nodeid"].partition("[")[0]: row["id"]
             for row in self.rows
@@ -114,18 +109,18 @@ class SuiteRun:
 
     @property
     def unlooked(self) -> tuple[str, ...]:
-        """The requirements that the run had no verdict on, or left some checks of out."""
-        silent = {row["id"] for row in self.rows if row["verdict"] in NO_SAY}
-        return tuple(sorted(silent | left_out(self.folder) - set(self.turned)))
+        """The requirements without a verdict or with deselected checks."""
+        without_verdict = {row["id"] for row in self.rows if row["verdict"] in NO_SAY}
+        return tuple(sorted(without_verdict | left_out(self.folder) - set(self.turned)))
 
     def told(self, requirements: Iterable[str]) -> str:
-        """The verdicts on these requirements, in the words of the run."""
-        wanted = set(requirements)
-        return "\n".join(f"{row['id']} {row['verdict']}\n{row['reason']}\n" for row in self.rows if row["id"] in wanted)
+        """Return the verdicts and reasons of these requirements as text."""
+        ids = set(requirements)
+        return "\n".join(f"{row['id']} {row['verdict']}\n{row['reason']}\n" for row in self.rows if row["id"] in ids)
 
 
 class TrialLab:
-    """One lab that faults are tried in, one after the other."""
+    """A lab that runs fault trials in sequence. Use it as a context manager."""
 
     def __init__(self, kind: Kind, number: int, scratch: Path, evidence: Path, *, narrow: bool = False) -> None:
         self.profile, self._database = kind
@@ -138,7 +133,7 @@ class TrialLab:
         self._lab: state.Lab | None = None
 
     def __enter__(self) -> TrialLab:
-        # Launched here and not by the command line, so that the lab ends with this process, however that ends.
+        # Launch directly instead of through the CLI, so that the lab exits with this process.
         self._reports.mkdir(parents=True, exist_ok=True)
         self._server = SuiteServer(self._reports)
         folder = state.claim(self.name)
@@ -158,21 +153,20 @@ class TrialLab:
 
     @property
     def control(self) -> LabControl:
-        """Power over the lab that is up."""
+        """Administrative access to the running lab."""
         if self._control is None:
             raise FaultError(f"{self.name} is not up")
         return self._control
 
     def _await_database(self) -> None:
-        """Return once the database is whole, where there is one. Raises FaultError when it is not in time."""
         if self._database:
-            wait_for(lambda: not missing_of_database(self.control), DATABASE_WITHIN, "the database to be whole")
+            wait_for(lambda: not missing_of_database(self.control), DATABASE_WITHIN, "the database to be healthy")
 
     def suites(self, *selection: str) -> SuiteRun:
-        """Run every suite on the lab, or those checks that pytest's further arguments select.
+        """Run the suites on the lab with additional pytest arguments.
 
         Raises:
-            FaultError: the run ended without a report.
+            FaultError: the run timed out or produced no usable report.
         """
         assert self._server is not None
         arguments = ["suites/", "-q", "-p", "no:cacheprovider", "--tb=no", "-n", "0", *UNREAD]
@@ -180,53 +174,53 @@ class TrialLab:
         try:
             run = self._server.pytest(arguments, SUITE_TIMEOUT)
         except SuitesTimeoutError as error:
-            raise FaultError(f"{error} within {SUITE_TIMEOUT}") from error
+            raise FaultError(f"{error} after {SUITE_TIMEOUT}") from error
         latest = self._reports / "latest"
         if not (latest / "compliance.json").exists() or run.code not in (0, 1, 11):
-            raise FaultError(f"the suites ended with {run.code}: {run.output[-2000:]}")
+            raise FaultError(f"pytest exited with {run.code}: {run.output[-2000:]}")
         folder = latest.resolve()
         latest.unlink()
         return SuiteRun(folder, json.loads((folder / "compliance.json").read_text()), run.cpu)
 
-    def unharmed(self) -> dict[str, str]:
-        """The checks that the suites make on the lab as it is, and the requirement of each.
+    def baseline(self) -> dict[str, str]:
+        """Run all checks without a fault and return those that pass, with their requirement ids.
 
         Raises:
-            FaultError: they found something wrong with it.
+            FaultError: a requirement failed.
         """
         run = self.suites()
         if run.turned:
-            kept = self._keep(run, "unharmed", run.turned)
-            raise FaultError(f"the unharmed lab {self.profile} is not fully met: {run.turned}; see {kept}")
+            directory = self._keep(run, "baseline", run.turned)
+            raise FaultError(f"the baseline run on {self.profile} failed: {run.turned}; see {directory}")
         return run.checks(Outcome.MET)
 
     def try_out(self, fault: Fault) -> Trial:
-        """Plant the fault, run the suites, heal, and wait until the lab is as before."""
-        began = time.monotonic()
+        """Plant a fault, run the suites, heal it, and wait until the lab is healthy."""
+        started = time.monotonic()
         planted = Planted(fault, self.control)
         error, run = "", None
         try:
             planted.apply()
             wait_for(lambda: fault.confirm(self.control), CONFIRM_WITHIN, f"{fault.name} to take effect")
             run = self.suites(*self._selection(fault))
-        except FaultError as problem:
-            error = str(problem)
+        except FaultError as failure:
+            error = str(failure)
         try:
             planted.heal()
             self.control.wait_healthy(HEAL_WITHIN)
             self._await_database()
-        except FaultError as problem:
-            error = f"{error}; {problem}" if error else str(problem)
-        turned = run.turned if run else {}
+        except FaultError as failure:
+            error = f"{error}; {failure}" if error else str(failure)
+        failing = run.turned if run else {}
         trial = Trial(
             fault,
             self.profile,
-            killed=turned.get(fault.requirement) == Outcome.VIOLATED.value,
-            verdicts=turned,
+            killed=failing.get(fault.requirement) == Outcome.VIOLATED.value,
+            verdicts=failing,
             red=run.checks(Outcome.VIOLATED) if run else {},
-            unexpected=tuple(sorted(set(turned) - {fault.requirement} - fault.follows)),
+            unexpected=tuple(sorted(set(failing) - {fault.requirement} - fault.follows)),
             layer_named=(run.report["root_cause"] or {}).get("layer") if run else None,
-            seconds=time.monotonic() - began,
+            seconds=time.monotonic() - started,
             cpu=run.cpu if run else 0.0,
             error=error,
             narrow=self._narrow,
@@ -237,32 +231,31 @@ class TrialLab:
         return trial
 
     def _selection(self, fault: Fault) -> tuple[str, ...]:
-        """Which checks a fault is tried against: all that disturb nothing, and those of what it breaks.
+        """Return pytest arguments that select the non-disruptive checks and those of the fault's requirement.
 
-        A round of outages takes longer than all else: it is made for faults that nothing but an outage shows, and then
-        only those outages that show it. Ports are tried by chance where policy is what is broken; elsewhere policy is
-        looked at in a sample of the trials, the same in every proof.
+        Outages dominate the run time, so survival faults run only their own requirement. Port scans run only for policy
+        faults. Other faults run the policy checks in a deterministic sample.
         """
-        of_policy = fault.requirement.startswith(POLICY)
-        ports = () if of_policy else ("--policy-sweep", "none")
+        is_policy_fault = fault.requirement.startswith(POLICY)
+        ports = () if is_policy_fault else ("--policy-sweep", "none")
         if self._narrow or fault.requirement.startswith(OUTAGES):
             return ("--requirement", fault.requirement, *ports)
-        looks = of_policy or crc32(fault.name.encode()) % EVERY == 0
-        without = () if looks else ("--without", POLICY)
+        checks_policy = is_policy_fault or crc32(fault.name.encode()) % EVERY == 0
+        without = () if checks_policy else ("--without", POLICY)
         return ("-p", "tools.calm", "--disruptive-of", fault.requirement, *ports, *without)
 
     def _keep(self, run: SuiteRun, name: str, requirements: Iterable[str]) -> Path:
-        """Keep what a run that surprised us has seen, and the lab's logs: it may never come again."""
-        kept = self._evidence / self.profile / name
-        shutil.rmtree(kept, ignore_errors=True)
-        shutil.copytree(run.folder, kept, ignore=shutil.ignore_patterns("fleet.json", "environment", ".*"))
-        shutil.copytree(self.control.folder.logs, kept / "lab-logs")
-        (kept / "surprises.txt").write_text(run.told(requirements))
-        return kept
+        """Save a run's output and the lab's logs, because the result may not be reproducible."""
+        directory = self._evidence / self.profile / name
+        shutil.rmtree(directory, ignore_errors=True)
+        shutil.copytree(run.folder, directory, ignore=shutil.ignore_patterns("fleet.json", "environment", ".*"))
+        shutil.copytree(self.control.folder.logs, directory / "lab-logs")
+        (directory / "unexpected.txt").write_text(run.told(requirements))
+        return directory
 
 
 class Backlog(Generic[K]):
-    """The faults that wait for a lab, by its kind. Labs go where the most are waiting for each of them."""
+    """Thread-safe queues of faults by kind of lab."""
 
     def __init__(self, catalogues: Mapping[K, Sequence[Fault]]) -> None:
         self._waiting = {kind: deque(faults) for kind, faults in catalogues.items()}
@@ -270,7 +263,11 @@ class Backlog(Generic[K]):
         self._lock = threading.Lock()
 
     def join(self) -> tuple[K, bool] | None:
-        """A kind that needs one more lab, and whether it is the first that it gets; None when nothing waits."""
+        """Assign a new lab to the kind with the most queued faults per lab.
+
+        Returns:
+            The kind and whether this is its first lab, or None if all queues are empty.
+        """
         with self._lock:
             waiting = [kind for kind, faults in self._waiting.items() if faults]
             if not waiting:
@@ -280,22 +277,21 @@ class Backlog(Generic[K]):
             return kind, self._labs[kind] == 1
 
     def take(self, kind: K) -> Fault | None:
-        """The next fault of that kind, None when there is none left."""
+        """Pop the next fault of a kind, or return None."""
         with self._lock:
             return self._waiting[kind].popleft() if self._waiting[kind] else None
 
     def give_up(self, kind: K) -> None:
-        """Try nothing more on that kind."""
+        """Discard the queued faults of a kind."""
         with self._lock:
             self._waiting[kind].clear()
 
 
 def prove(catalogues: Catalogues, labs: int, reports: Path, record: Record, *, narrow: bool = False) -> None:
-    """Try every fault without a flawless trial on record, in `labs` labs side by side.
+    """Run every fault that has no passing trial on record, in `labs` parallel labs.
 
-    A lab that could not be healed is replaced by a fresh one. With `narrow`, only the checks of the requirement that a
-    fault breaks are run: it is seen to be killed, and nothing is learnt of false alarms, of unharmed labs and of what
-    no fault breaks.
+    A lab is replaced after a trial error. `narrow` checks only each fault's requirement and skips the baseline, so it
+    detects neither false alarms nor uncovered requirements.
     """
     by_kind: dict[Kind, list[Fault]] = {}
     for profile, faults in catalogues.items():
@@ -305,7 +301,7 @@ def prove(catalogues: Catalogues, labs: int, reports: Path, record: Record, *, n
     backlog = Backlog(by_kind)
     total = sum(map(len, by_kind.values()))
     count = itertools.count(1)
-    for leftover in state.all_labs():  # of a proof that was killed: they ended with it, their folders did not
+    for leftover in state.all_labs():  # a killed run leaves its labs' directories behind
         if leftover.state.name.startswith(LAB_PREFIX) and not leftover.state.process.alive:
             state.remove(leftover)
     evidence = reports / EVIDENCE
@@ -316,19 +312,19 @@ def prove(catalogues: Catalogues, labs: int, reports: Path, record: Record, *, n
                 kind, first = task
                 try:
                     with TrialLab(kind, number, Path(scratch), evidence, narrow=narrow) as lab:
-                        if first and not narrow and not record.knows_unharmed(kind):
-                            record.add_unharmed(kind, lab.unharmed())
+                        if first and not narrow and not record.knows_baseline(kind):
+                            record.add_baseline(kind, lab.baseline())
                         while fault := backlog.take(kind):
                             trial = lab.try_out(fault)
                             record.add(trial)
                             _announce(trial, next(count), total)
                             if trial.error:
                                 break
-                except Exception as problem:  # whatever it is, the other labs go on and the proof says so
-                    print(f"{kind[0]}: {type(problem).__name__}: {problem}", file=sys.stderr, flush=True)
+                except Exception as error:  # the other labs continue; the remaining faults count as not tried
+                    print(f"{kind[0]}: {type(error).__name__}: {error}", file=sys.stderr, flush=True)
                     backlog.give_up(kind)
 
-        # Daemons, so that nobody who breaks the proof off waits for a trial to end.
+        # Daemon threads, so that an interrupt does not wait for running trials.
         threads = [threading.Thread(target=work, args=(number,), daemon=True) for number in range(min(labs, total))]
         for thread in threads:
             thread.start()
@@ -337,111 +333,108 @@ def prove(catalogues: Catalogues, labs: int, reports: Path, record: Record, *, n
 
 
 def _announce(trial: Trial, count: int, total: int) -> None:
-    state = "killed" if trial.killed else "SURVIVED"
+    result = "killed" if trial.killed else "SURVIVED"
     notes = [f"false alarms: {', '.join(trial.unexpected)}"] if trial.unexpected else []
     if trial.killed and not trial.layer_right:
         notes.append(f"the diagnosis names {trial.layer_named or 'no layer'}, not {trial.fault.layer.value}")
     notes += [trial.error] if trial.error else []
-    print(f"[{count}/{total}] {trial.fault.name}: {state} in {trial.seconds:.1f} s {'; '.join(notes)}", flush=True)
+    print(f"[{count}/{total}] {trial.fault.name}: {result} in {trial.seconds:.1f} s {'; '.join(notes)}", flush=True)
 
 
 def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="prove", description="Plant every fault in a lab and see it found.")
+    parser = argparse.ArgumentParser(prog="prove", description="Verify that the suites detect every planted fault.")
     parser.add_argument(
-        "--profile", action="append", choices=sorted(CATALOGUES), help="only this one; repeatable (default: all)"
+        "--profile", action="append", choices=sorted(CATALOGUES), help="only this profile; repeatable (default: all)"
     )
-    parser.add_argument("--fault", action="append", metavar="NAME", help="only this one; repeatable")
+    parser.add_argument("--fault", action="append", metavar="NAME", help="only this fault; repeatable")
     parser.add_argument("--sample", type=int, metavar="N", help="only N faults, spread over the catalogues")
+    parser.add_argument("--narrow", action="store_true", help="run only the checks of each fault's requirement")
+    parser.add_argument("--labs", type=int, default=LABS, metavar="N", help=f"parallel labs (default {LABS})")
     parser.add_argument(
-        "--narrow", action="store_true", help="run only the checks of what each fault breaks: a quick look"
-    )
-    parser.add_argument("--labs", type=int, default=LABS, metavar="N", help=f"labs side by side (default {LABS})")
-    parser.add_argument(
-        "--reports", type=Path, default=REPORTS, metavar="DIR", help="where to write (default reports/)"
+        "--reports", type=Path, default=REPORTS, metavar="DIR", help="output directory (default reports/)"
     )
     parser.add_argument(
         "--resume",
         action="store_true",
-        help="go on with the proof in --reports: try what has no clean result with the code that is there now",
+        help="resume from --reports: run the faults that have not passed with the current code",
     )
-    parser.add_argument("--any-code", action="store_true", help="with --resume: results of other code count as well")
-    parser.add_argument("--list", action="store_true", help="list the faults and stop")
+    parser.add_argument("--any-code", action="store_true", help="with --resume: accept results of other revisions")
+    parser.add_argument("--list", action="store_true", help="list the faults and exit")
     return parser
 
 
 def _choose(options: argparse.Namespace) -> dict[str, list[Fault]]:
-    """The faults that are asked for, by profile. Raises ValueError: there is none of a name."""
-    chosen = [(profile, fault) for profile in options.profile or CATALOGUES for fault in CATALOGUES[profile]()]
+    """Return the selected faults by profile. Raise ValueError for an unknown name."""
+    selected = [(profile, fault) for profile in options.profile or CATALOGUES for fault in CATALOGUES[profile]()]
     if options.fault:
-        if unknown := sorted(set(options.fault) - {fault.name for _, fault in chosen}):
-            raise ValueError(f"no fault {', '.join(unknown)}; `--list` shows those there are")
-        chosen = [(profile, fault) for profile, fault in chosen if fault.name in options.fault]
-    if options.sample and options.sample < len(chosen):
-        chosen = [chosen[i * len(chosen) // options.sample] for i in range(options.sample)]
+        if unknown := sorted(set(options.fault) - {fault.name for _, fault in selected}):
+            raise ValueError(f"unknown fault {', '.join(unknown)}; see `--list`")
+        selected = [(profile, fault) for profile, fault in selected if fault.name in options.fault]
+    if options.sample and options.sample < len(selected):
+        selected = [selected[i * len(selected) // options.sample] for i in range(options.sample)]
     catalogues: dict[str, list[Fault]] = {}
-    for profile, fault in chosen:
+    for profile, fault in selected:
         catalogues.setdefault(profile, []).append(fault)
     return catalogues
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Parse the arguments, hold the trials, write the proof."""
+    """Run the trials, write the results and return the exit code."""
     options = _parser().parse_args(arguments)
     try:
         catalogues = _choose(options)
-    except ValueError as problem:
-        print(problem, file=sys.stderr)
+    except ValueError as error:
+        print(error, file=sys.stderr)
         return 4
     if options.list:
-        signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # whoever reads may have read enough
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # exit quietly when piped to `head`
         for profile, faults in catalogues.items():
             for fault in faults:
                 print(f"{profile:13} {fault.name:32} {fault.requirement:15} {fault.summary}")
         return 0
     for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, signal.default_int_handler)  # labs end in good order, also when run in the background
+        signal.signal(number, signal.default_int_handler)  # background jobs inherit an ignored SIGINT
     options.reports.mkdir(parents=True, exist_ok=True)
     try:
         record = _record(catalogues, options)
-    except ValueError as problem:
-        print(problem, file=sys.stderr)
+    except ValueError as error:
+        print(error, file=sys.stderr)
         return 4
     try:
         prove(catalogues, max(1, options.labs), options.reports, record, narrow=options.narrow)
     except KeyboardInterrupt:
         print(
-            f"broken off; the labs end with this process. {options.reports / 'proof.md'} has the trials so far, and "
-            "--resume goes on with the others",
+            f"interrupted; partial results are in {options.reports / 'proof.md'}. Continue with --resume",
             file=sys.stderr,
         )
         return 130
     record.write()
     trials, data = record.trials, record.data
-    flawless = all(trial.flawless for trial in trials)
+    passed = all(trial.flawless for trial in trials)
     print(
         f"{len(trials)} faults, kill rate {data['kill_rate']:.0%}, {data['false_alarms']} false alarms, "
-        f"the right layer named for {data['layers_right']:.0%}, {data['seconds']} s: {options.reports / 'proof.md'}"
+        f"correct layer for {data['layers_right']:.0%}, {data['seconds']} s: {options.reports / 'proof.md'}"
     )
-    # A single violation says little of where the trouble sits.
+    # A narrow run has too few violations for root cause analysis.
     diagnosed = options.narrow or data["layers_right"] >= LAYERS_RIGHT
-    return 0 if flawless and diagnosed else 1
+    return 0 if passed and diagnosed else 1
 
 
 def _record(catalogues: Catalogues, options: argparse.Namespace) -> Record:
-    """An empty record, or that of the proof which is gone on with. Raises ValueError when there is none to be read."""
-    revision, past = revision_of(), Past()
+    """Return a new or resumed record. Raise ValueError if the previous results are malformed."""
+    revision, previous = revision_of(), Past()
     if options.resume:
-        everything = {profile: catalogue() for profile, catalogue in CATALOGUES.items()}
-        past = read(options.reports, everything, None if options.any_code else revision.code, narrow=options.narrow)
-        chosen = {(profile, fault.name) for profile, faults in catalogues.items() for fault in faults}
-        known = chosen | past.trials.keys()  # what is not asked for now stays in the proof
+        all_faults = {profile: catalogue() for profile, catalogue in CATALOGUES.items()}
+        previous = read(options.reports, all_faults, None if options.any_code else revision.code, narrow=options.narrow)
+        selected = {(profile, fault.name) for profile, faults in catalogues.items() for fault in faults}
+        known = selected | previous.trials.keys()  # keep the results of faults that are not selected now
         catalogues = {
             profile: [fault for fault in faults if (profile, fault.name) in known]
-            for profile, faults in everything.items()
+            for profile, faults in all_faults.items()
         }
     else:
         shutil.rmtree(options.reports / EVIDENCE, ignore_errors=True)
-    record = Record(options.reports, catalogues, revision, past)
+    record = Record(options.reports, catalogues, revision, previous)
     record.write()
     return record
 

@@ -1,17 +1,16 @@
 #!/bin/sh
-# Sets everything up: system tools by apt, Python packages in .venv. Installs what is missing and nothing else, so that
-# a second run only looks.
+# Install missing system tools with apt and Python packages into .venv. Idempotent.
 #
 #     tools/setup.sh              everything that the suites and the lab need
 #     tools/setup.sh --dev        also the tools that check and test this project
-#     tools/setup.sh --env ENV    what verifying ENV needs: unless it is a lab, no apt, sudo or lab package
+#     tools/setup.sh --env ENV    only the dependencies of ENV: no apt, sudo or lab package unless it is a lab
 #
-# PYTHON names the interpreter to build .venv with; by default the system's own when it is new enough, since the lab's
-# pods run under user ids that cannot read a home folder.
+# PYTHON selects the interpreter for .venv. The system Python is preferred, because the lab's pods run under UIDs that
+# cannot read a home directory.
 set -eu
 cd "$(dirname "$0")/.."
 
-# Command and the Debian package it comes in.
+# COMMAND:DEBIAN_PACKAGE
 TOOLS='ip:iproute2 nft:nftables bird:bird2 birdc:bird2 ping:iputils-ping dnsmasq:dnsmasq-base pdns_recursor:pdns-recursor
        unshare:util-linux nsenter:util-linux setpriv:util-linux etcd:etcd-server etcdctl:etcd-client postgres:postgresql'
 REQUIREMENTS=requirements.txt
@@ -23,11 +22,11 @@ ENVIRONMENT=lab
 PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin"
 export PATH
 
-say() { printf 'setup: %s\n' "$*" >&2; }
+log() { printf 'setup: %s\n' "$*" >&2; }
 
 have() { command -v "$1" >/dev/null 2>&1; }
 
-# Debian has a folder for each version of PostgreSQL, and none of them on the PATH.
+# Debian installs PostgreSQL in versioned directories outside PATH.
 have_tool() {
     have "$1" || [ -x "${KUBEBUILDER_ASSETS-}/$1" ] || ls /usr/lib/postgresql/*/bin/"$1" >/dev/null 2>&1
 }
@@ -56,14 +55,14 @@ missing_tools() {
     done | sort -u
 }
 
-# Only lab:kubeadm needs these, and only root can run it; it says itself what it lacks.
+# Only lab:kubeadm needs these. It requires root and reports missing tools itself.
 missing_for_kubeadm() {
     [ "$(id -u)" = 0 ] || return 0
     have mmdebstrap || echo mmdebstrap debian-archive-keyring gpg
     have ssh || echo openssh-client
 }
 
-# Debian keeps venv in a package of its own.
+# Debian packages venv separately.
 missing_venv() {
     if ! has_venv && [ -n "$PYTHON_FOUND" ] && ! can_make_venvs "$PYTHON_FOUND"; then
         echo python3-venv
@@ -74,7 +73,7 @@ has_venv() {
     [ -x .venv/bin/python ] && .venv/bin/python -c '' 2>/dev/null
 }
 
-# How to become root: prints a prefix for the command, or fails where that would need a password nobody can type.
+# Print the command prefix for running as root. Fail if sudo needs a password and there is no terminal.
 root_prefix() {
     if [ "$(id -u)" = 0 ]; then
         echo env
@@ -89,23 +88,23 @@ root_prefix() {
 
 install_packages() {
     have apt-get && prefix=$(root_prefix) || return 0
-    say "installing $* (apt)"
+    log "installing $* (apt)"
     # shellcheck disable=SC2086 # the prefix is one or two words
-    $prefix sh tools/install-packages.sh "$@" || say "apt could not install them"
+    $prefix sh tools/install-packages.sh "$@" || log "apt could not install them"
 }
 
 make_venv() {
     if [ -z "$PYTHON_FOUND" ]; then
-        say "no Python 3.11 or newer found. Install one (Debian 12: apt-get install python3 python3-venv),"
-        say "or name one: make setup PYTHON=/path/to/python3"
+        log "no Python 3.11 or newer found. Install one (Debian 12: apt-get install python3 python3-venv),"
+        log "or select one: make setup PYTHON=/path/to/python3"
         return 1
     fi
     if ! can_make_venvs "$PYTHON_FOUND"; then
-        say "$PYTHON_FOUND cannot make virtual environments. On Debian, as root: apt-get install python3-venv"
-        say "Or name another: make setup PYTHON=/path/to/python3"
+        log "$PYTHON_FOUND cannot create virtual environments. On Debian, as root: apt-get install python3-venv"
+        log "Or select another: make setup PYTHON=/path/to/python3"
         return 1
     fi
-    say "making .venv with $("$PYTHON_FOUND" --version)"
+    log "creating .venv with $("$PYTHON_FOUND" --version)"
     "$PYTHON_FOUND" -m venv --clear .venv
 }
 
@@ -113,11 +112,11 @@ pip_install() {
     .venv/bin/python -m pip install --quiet --disable-pip-version-check --no-input --use-pep517 "$@"
 }
 
-# A copy of each requirements file that was installed lies in .venv, so a look tells whether there is anything to do.
+# .venv keeps a copy of each installed requirements file, to detect changes.
 install_requirements() {
     for file in $REQUIREMENTS; do
         if ! cmp -s "$file" ".venv/$file"; then
-            say "installing $file (pip)"
+            log "installing $file (pip)"
             pip_install -r "$file"
             cp "$file" ".venv/$file"
         fi
@@ -129,7 +128,7 @@ install_without_lab() {
     if cmp -s requirements.txt .venv/requirements.txt || cmp -s requirements.txt .venv/without-lab.txt; then
         return
     fi
-    say "installing requirements.txt without the lab's packages (pip)"
+    log "installing requirements.txt without the lab's packages (pip)"
     .venv/bin/python -c 'import tomllib
 project = tomllib.load(open("pyproject.toml", "rb"))["project"]
 extras = project["optional-dependencies"]
@@ -166,7 +165,7 @@ if ! needs_lab; then
     exit
 fi
 
-well=true
+ok=true
 
 packages="$(missing_tools && missing_for_kubeadm) $(missing_venv)"
 # shellcheck disable=SC2086 # one word for each package
@@ -176,22 +175,22 @@ if has_venv || make_venv; then
     install_requirements
     install_command
 else
-    well=false
+    ok=false
 fi
 
 tools=$(missing_tools | tr '\n' ' ')
 if [ -n "$tools" ]; then
-    well=false
-    say "the lab needs tools that are not here, and they could not be installed."
+    ok=false
+    log "tools that the lab needs are missing and could not be installed."
     if have apt-get; then
-        say "As root: apt-get update && apt-get install --no-install-recommends $tools"
+        log "As root: apt-get update && apt-get install --no-install-recommends $tools"
     else
-        say "Install with your package manager what Debian calls: $tools"
+        log "Install the equivalents of these Debian packages: $tools"
     fi
-    say "None of them has to run as a service. Without the lab, clusters of your own can be verified:"
-    say "  make verify ENV=FILE"
+    log "None of them has to run as a service. Verifying existing clusters does not need them:"
+    log "  make verify ENV=FILE"
 elif [ "$(uname -s)" != Linux ]; then
-    say "the lab needs Linux, and this is $(uname -s): run it in a Linux virtual machine or container."
-    say "Clusters of your own can be verified from here: make verify ENV=FILE"
+    log "the lab needs Linux, and this is $(uname -s): run it in a Linux virtual machine or container."
+    log "To verify existing clusters from this host: make verify ENV=FILE"
 fi
-$well
+$ok

@@ -1,8 +1,7 @@
-"""Run the suites again and again without starting Python each time: a process that has everything imported, and forks.
+"""A fork server that runs pytest repeatedly without the cost of interpreter start-up and imports.
 
-Starting an interpreter and importing pytest, the Kubernetes client and the rest costs as much as many a run. The server
-reads requests as JSON lines from its standard input, runs each in a process of its own, as `python -m pytest` would,
-and answers with JSON lines: first the process, then its exit code and the processor time that it took.
+It reads one JSON request per line from stdin, `{"arguments", "output"}`, and forks a child for each. It responds with
+two lines: `{"pid"}` at the start and `{"code", "cpu"}` on exit.
 """
 
 from __future__ import annotations
@@ -36,22 +35,16 @@ LIBRARIES = (
     "jinja2",
 )
 PACKAGES = ("analysis", "probes", "provision.providers")
-"""Whose modules the runs need. Those with checks and fixtures are left for pytest, which rewrites their assertions."""
+"""Packages to preload. Suites and fixtures are excluded, so that pytest can rewrite their assertions."""
 
 
 class SuitesTimeoutError(Exception):
-    """A run took too long and was ended."""
+    """A run timed out and was killed."""
 
 
 @dataclass(frozen=True)
 class Ended:
-    """A run that came to its end.
-
-    Attributes:
-        code: its exit code.
-        output: what it printed.
-        cpu: processor time of the run itself, in seconds.
-    """
+    """The exit code, combined output and CPU seconds of a pytest run."""
 
     code: int
     output: str
@@ -59,7 +52,7 @@ class Ended:
 
 
 class SuiteServer:
-    """A server and the way to it. It ends with whoever started it, and may be used by one thread at a time."""
+    """Starts and controls a fork server, which exits with its parent. Not thread-safe."""
 
     def __init__(self, scratch: Path) -> None:
         self._output = scratch / "output.txt"
@@ -69,19 +62,19 @@ class SuiteServer:
         self._answers = b""
 
     def pytest(self, arguments: Sequence[str], within: timedelta) -> Ended:
-        """Run pytest with those arguments, in the project's folder.
+        """Run pytest in the project root.
 
         Raises:
-            SuitesTimeoutError: it did not end in time; it has been ended.
+            SuitesTimeoutError: the run timed out and was killed.
         """
         assert self._process.stdin is not None
-        end = time.monotonic() + within.total_seconds()
+        deadline = time.monotonic() + within.total_seconds()
         request = {"arguments": list(arguments), "output": str(self._output)}
         self._process.stdin.write(json.dumps(request).encode() + b"\n")
-        pid = self._answer(end)["pid"]
+        pid = self._answer(deadline)["pid"]
         try:
-            ended = self._answer(end)
-        except KeyboardInterrupt:  # the run has a session of its own, and gets no signal from the terminal
+            result = self._answer(deadline)
+        except KeyboardInterrupt:  # the child's separate session gets no terminal signals
             with suppress(ProcessLookupError):
                 os.killpg(pid, signal.SIGKILL)
             raise
@@ -90,36 +83,36 @@ class SuiteServer:
                 os.killpg(pid, signal.SIGKILL)
             self._answer(time.monotonic() + within.total_seconds())
             raise
-        return Ended(ended["code"], self._output.read_text(errors="replace"), ended["cpu"])
+        return Ended(result["code"], self._output.read_text(errors="replace"), result["cpu"])
 
     def close(self) -> None:
-        """End the server."""
+        """Stop the server."""
         assert self._process.stdin is not None
         self._process.stdin.close()
         self._process.wait()
 
-    def _answer(self, end: float) -> dict[str, Any]:
+    def _answer(self, deadline: float) -> dict[str, Any]:
         assert self._process.stdout is not None
-        with selectors.DefaultSelector() as ready:
-            ready.register(self._process.stdout, selectors.EVENT_READ)
+        with selectors.DefaultSelector() as selector:
+            selector.register(self._process.stdout, selectors.EVENT_READ)
             while b"\n" not in self._answers:
-                if not ready.select(max(0.0, end - time.monotonic())):
-                    raise SuitesTimeoutError("the suites did not come to an end")
-                said = os.read(self._process.stdout.fileno(), 1 << 16)
-                if not said:
-                    raise RuntimeError(f"the server of the suites ended with {self._process.wait()}")
-                self._answers += said
+                if not selector.select(max(0.0, deadline - time.monotonic())):
+                    raise SuitesTimeoutError("pytest timed out")
+                chunk = os.read(self._process.stdout.fileno(), 1 << 16)
+                if not chunk:
+                    raise RuntimeError(f"the fork server exited with {self._process.wait()}")
+                self._answers += chunk
         line, _, self._answers = self._answers.partition(b"\n")
-        answer: dict[str, Any] = json.loads(line)
-        return answer
+        response: dict[str, Any] = json.loads(line)
+        return response
 
 
 def serve() -> None:
-    """Answer requests until there are no more."""
+    """Serve requests until stdin is closed."""
     sys.path.insert(0, str(ROOT))
     _prepare()
     gc.collect()
-    gc.freeze()  # what was imported is never looked at again, nor copied into every run for that
+    gc.freeze()  # avoid GC scans and copy-on-write of the preloaded modules
     for line in sys.stdin:
         request = json.loads(line)
         pid = os.fork()
@@ -131,29 +124,29 @@ def serve() -> None:
 
 
 def _run(request: dict[str, Any]) -> None:
-    """Be a run of pytest: this never returns."""
+    """Run pytest in the forked child and exit."""
     os.setsid()
-    nothing = os.open(os.devnull, os.O_RDONLY)
+    devnull = os.open(os.devnull, os.O_RDONLY)
     try:
         output = os.open(request["output"], os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    except FileNotFoundError:  # whoever asked is gone, and has cleared up
+    except FileNotFoundError:  # the client has exited and removed its directory
         os._exit(3)
-    for here, there in ((nothing, 0), (output, 1), (output, 2)):
-        os.dup2(here, there)
+    for source, target in ((devnull, 0), (output, 1), (output, 2)):
+        os.dup2(source, target)
     import pytest
 
     try:
-        code = int(pytest.main(request["arguments"]))
+        exit_code = int(pytest.main(request["arguments"]))
     except BaseException as error:
         print(f"{type(error).__name__}: {error}")
-        code = 3
+        exit_code = 3
     sys.stdout.flush()
     sys.stderr.flush()
-    os._exit(code)
+    os._exit(exit_code)
 
 
 def _prepare() -> None:
-    """Import everything, and make what pods are sent: each run would do it again."""
+    """Import the libraries and build the probe agent once for all runs."""
     for name in LIBRARIES:
         importlib.import_module(name)
     for name in PACKAGES:
@@ -171,5 +164,5 @@ def _say(answer: dict[str, Any]) -> None:
 
 
 if __name__ == "__main__":
-    with suppress(BrokenPipeError):  # whoever asked is gone
+    with suppress(BrokenPipeError):  # the client has exited
         serve()

@@ -1,7 +1,7 @@
-"""Verify the two simulated labs side by side: the first step of `make verify-all`.
+"""Verify both simulated labs in parallel: the first step of `make verify-all`.
 
-Most of a run is waiting, for routes to come and go and for agents to return, so two labs take less time together than
-one after the other. Each run has its own report; the worse exit code stands, and `reports/latest` is the worse run.
+Runs mostly wait for convergence, so they overlap well. Each writes its own report. The worse run determines the exit
+code and `reports/latest`.
 
     tools/verify.py [ARGUMENTS FOR PYTEST]
 """
@@ -42,14 +42,14 @@ _REPORT = re.compile(r"^report: (.+)$", re.MULTILINE)
 
 @dataclass(frozen=True)
 class Run:
-    """The suites on a lab of one profile. What it prints is in a file, so that two runs do not mix their lines."""
+    """A pytest run on one profile. Its output is buffered in a file to prevent interleaving."""
 
     profile: str
     process: subprocess.Popen[bytes]
     output: IO[str]
 
     def finish(self) -> int:
-        """Wait for its end, show what it said, and return its exit code."""
+        """Wait for the run, print its output and return its exit code."""
         code = self.process.wait()
         print(f"== {LAB}:{self.profile}", flush=True)
         self.output.seek(0)
@@ -57,28 +57,28 @@ class Run:
         return code
 
     def progress(self) -> str:
-        """The last line that it has printed so far."""
-        said = os.pread(self.output.fileno(), _TAIL, max(0, os.fstat(self.output.fileno()).st_size - _TAIL))
-        lines = said.decode(errors="replace").split("\n")
+        """Return the last non-empty line of output."""
+        tail = os.pread(self.output.fileno(), _TAIL, max(0, os.fstat(self.output.fileno()).st_size - _TAIL))
+        lines = tail.decode(errors="replace").split("\n")
         return next((line.strip() for line in reversed(lines) if line.strip()), "starting")
 
     def report(self) -> Path | None:
-        """The report that it says it has written."""
+        """Return the report path that the run printed, if any."""
         self.output.seek(0)
-        said = _REPORT.findall(self.output.read())
-        return PROJECT / said[-1] if said else None
+        paths = _REPORT.findall(self.output.read())
+        return PROJECT / paths[-1] if paths else None
 
 
 def start(profile: str, arguments: list[str]) -> Run:
     """Start the suites on a lab of that profile."""
-    output = tempfile.TemporaryFile("w+", encoding="utf-8", errors="replace")  # noqa: SIM115 - as long as the run
+    output = tempfile.TemporaryFile("w+", encoding="utf-8", errors="replace")  # noqa: SIM115 - outlives this call
     command = [sys.executable, "-m", "pytest", "suites/", "-n", "auto", "--env", f"{LAB}:{profile}", "--gate=all"]
     command += arguments
     return Run(profile, subprocess.Popen(command, cwd=PROJECT, stdout=output, stderr=subprocess.STDOUT), output)
 
 
 def watch(runs: list[Run]) -> None:
-    """Show on a terminal how far each run has come, until all have ended; elsewhere just return."""
+    """Show progress until all runs exit. Return immediately if stdout is not a terminal."""
     if not sys.stdout.isatty():
         return
     with Console().status("") as line:
@@ -89,42 +89,42 @@ def watch(runs: list[Run]) -> None:
 
 
 def end_with(runs: list[Run]) -> None:
-    """Pass on what ends this process alone. Ctrl-C is not among it: a terminal tells the runs, too."""
+    """Forward SIGTERM and SIGHUP to the runs. The terminal already sends them SIGINT."""
 
-    def pass_on(number: int, _frame: FrameType | None) -> None:
+    def forward(number: int, _frame: FrameType | None) -> None:
         for run in runs:
             run.process.send_signal(number)
         raise KeyboardInterrupt
 
     for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, pass_on)
+        signal.signal(number, forward)
 
 
 def main() -> int:
     """Run all profiles and return the worst exit code."""
     if {"-h", "--help"} & set(sys.argv[1:]):
         return subprocess.call([sys.executable, "-m", "pytest", "suites/", "--help"], cwd=PROJECT)
-    if any(word.partition("=")[0] in ("--record", "--replay", "--env") for word in sys.argv[1:]):
+    if any(argument.partition("=")[0] in ("--record", "--replay", "--env") for argument in sys.argv[1:]):
         print(
-            "--record, --replay and --env mean one environment, and these are two runs.\n"
-            f"Name it: make verify ENV={LAB}:{SIMULATED[0]} ARGS=..., or run pytest suites/ yourself.",
+            "--record, --replay and --env need a single environment.\n"
+            f"Use make verify ENV={LAB}:{SIMULATED[0]} ARGS=..., or run pytest suites/ directly.",
             file=sys.stderr,
         )
         return 4
-    print(f"verifying {' and '.join(f'{LAB}:{name}' for name in SIMULATED)}, side by side …", flush=True)
+    print(f"verifying {' and '.join(f'{LAB}:{name}' for name in SIMULATED)} in parallel …", flush=True)
     runs = [start(profile, sys.argv[1:]) for profile in SIMULATED]
     end_with(runs)
     try:
         watch(runs)
         codes = [run.finish() for run in runs]
-    except KeyboardInterrupt:  # the runs have been told, too: they take their labs down
+    except KeyboardInterrupt:  # the runs received the signal too and are removing their labs
         for run in runs:
             run.process.wait()
         return 130
     print()
     for run, code in zip(runs, codes, strict=True):
         print(f"{LAB}:{run.profile}: exit code {code}, {run.report() or 'no report'}")
-    worst, code = max(zip(runs, codes, strict=True), key=lambda ended: _SEVERITY.get(ended[1], _BROKEN_OFF))
+    worst, code = max(zip(runs, codes, strict=True), key=lambda result: _SEVERITY.get(result[1], _BROKEN_OFF))
     if report := worst.report():
         point_latest_at(report.parent)
     return code

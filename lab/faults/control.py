@@ -1,4 +1,4 @@
-"""Full power over a running lab, for planting faults: commands at any place, and its API with all rights."""
+"""Administrative access to a running lab for fault injection: command execution and the Kubernetes API."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ _POLL_S = 0.1
 
 
 def wait_for(ready: Callable[[], bool], within: timedelta, what: str) -> None:
-    """Return once `ready` says so.
+    """Poll until `ready` returns True.
 
     Raises:
-        FaultError: it did not in time; `what` names that which was waited for.
+        FaultError: the timeout expired. The message ends with "waiting for {what}".
     """
     attempts = Retrying(
         retry=retry_if_result(lambda done: not done),
@@ -38,16 +38,16 @@ def wait_for(ready: Callable[[], bool], within: timedelta, what: str) -> None:
     try:
         attempts(ready)
     except RetryError:
-        raise FaultError(f"waited {within.total_seconds():.0f} s in vain for {what}") from None
+        raise FaultError(f"timed out after {within.total_seconds():.0f} s waiting for {what}") from None
 
 
 class LabControl:
-    """A `lab.faults.model.Control` over the running lab of that name."""
+    """The implementation of `lab.faults.model.Control` for a running lab."""
 
     def __init__(self, name: str) -> None:
         self._lab = state.find_lab(name)
         self._entry = Entry(self._lab)
-        # Not shared: the next lab of this name has the same kubeconfig at the same place, and other ports.
+        # Cached per instance: a later lab of the same name has the same kubeconfig path but different ports.
         self._clients: dict[str, client.ApiClient] = {}
 
     @property
@@ -57,24 +57,24 @@ class LabControl:
 
     @property
     def pki(self) -> Path:
-        """See `lab.faults.model.Control`."""
+        """The directory of the lab's keys and certificates."""
         return self._lab.folder.pki
 
     @property
     def plan(self) -> Plan:
-        """What the lab was designed to be."""
+        """The lab's intended configuration."""
         return self._entry.topology.plan
 
-    def run(self, place: str, argv: Sequence[str], *, text: str | None = None, check: bool = True) -> Finished:
-        """Run a command at a place of the lab; see `lab.faults.model.Control`."""
+    def run(self, location: str, argv: Sequence[str], *, text: str | None = None, check: bool = True) -> Finished:
+        """Run a command on a node, in a pod or on a router; see `Control.run`."""
         try:
-            command = self._entry.command(place, argv)
+            command = self._entry.command(location, argv)
         except ProvisionError as error:
             raise FaultError(str(error)) from error
-        return _finish(command, f"{place}: {' '.join(argv)}", text, check)
+        return _finish(command, f"{location}: {' '.join(argv)}", text, check)
 
     def get(self, region: str, path: str) -> dict[str, Any] | None:
-        """The object at that API path, or None."""
+        """Return the object at an API path, or None if it does not exist."""
         try:
             return self._call(region, "GET", path)
         except client.ApiException as error:
@@ -89,7 +89,7 @@ class LabControl:
             self.patch(region, f"{path}/{manifest['metadata']['name']}/status", {"status": manifest["status"]})
 
     def replace(self, region: str, path: str, manifest: dict[str, Any]) -> None:
-        """Put an object's content, whatever its resource version, and whether or not it was made anew meanwhile."""
+        """Replace an object regardless of its resourceVersion and UID."""
         metadata = {key: value for key, value in manifest["metadata"].items() if key not in ("resourceVersion", "uid")}
         self._ask(region, "PUT", path, {**manifest, "metadata": metadata})
 
@@ -98,7 +98,7 @@ class LabControl:
         self._ask(region, "PATCH", path, patch, content_type="application/merge-patch+json")
 
     def delete(self, region: str, path: str) -> None:
-        """Delete an object, at once and whether or not it is there."""
+        """Delete an object without a grace period, ignoring 404."""
         try:
             self._call(region, "DELETE", path, {"gracePeriodSeconds": 0})
         except client.ApiException as error:
@@ -106,14 +106,14 @@ class LabControl:
                 raise FaultError(f"{region}: DELETE {path}: {error.reason} {error.body}") from error
 
     def wait_healthy(self, within: timedelta) -> None:
-        """Return once the lab's own view of itself is as at its start.
+        """Wait until the lab passes its start-up readiness checks.
 
         Raises:
-            FaultError: it is not in time; the text says what is missing.
+            FaultError: the timeout expired. The message names the failing check.
         """
         command = self._entry.module("lab.cluster.readiness", str(self.folder.path), str(within.total_seconds()))
-        # By then it has long ended by itself, and said what is missing.
-        _finish(command, "the lab's readiness", None, check=True, within=2 * within)
+        # Let the child's timeout expire first, because its error names the failing check.
+        _finish(command, "lab readiness check", None, check=True, within=2 * within)
 
     def _ask(
         self, region: str, method: str, path: str, body: dict[str, Any], content_type: str = "application/json"
@@ -131,7 +131,7 @@ class LabControl:
         body: dict[str, Any] | None = None,
         content_type: str = "application/json",
     ) -> dict[str, Any]:
-        answer = self._client(region).call_api(
+        response = self._client(region).call_api(
             path,
             method,
             header_params={"Accept": "application/json", "Content-Type": content_type},
@@ -140,8 +140,8 @@ class LabControl:
             _preload_content=False,
             _return_http_data_only=True,
         )
-        found: dict[str, Any] = json.loads(answer.data)
-        return found
+        document: dict[str, Any] = json.loads(response.data)
+        return document
 
     def _client(self, region: str) -> client.ApiClient:
         if region not in self._clients:
@@ -153,15 +153,15 @@ class LabControl:
 
 def _finish(
     command: Sequence[str],
-    what: str,
-    text: str | None,
+    description: str,
+    stdin: str | None,
     check: bool,
     within: timedelta = COMMAND_TIMEOUT,
 ) -> Finished:
     try:
-        run = subprocess.run(
+        result = subprocess.run(
             command,
-            input=text if text is not None else "",
+            input=stdin if stdin is not None else "",
             capture_output=True,
             text=True,
             timeout=within.total_seconds(),
@@ -169,7 +169,9 @@ def _finish(
             check=False,
         )
     except subprocess.TimeoutExpired as error:
-        raise FaultError(f"{what} did not end within {within.total_seconds():.0f} s") from error
-    if check and run.returncode:
-        raise FaultError(f"{what} ended with {run.returncode}: {(run.stderr or run.stdout).strip()[-800:]}")
-    return Finished(run.returncode, run.stdout, run.stderr)
+        raise FaultError(f"{description} timed out after {within.total_seconds():.0f} s") from error
+    if check and result.returncode:
+        raise FaultError(
+            f"{description} exited with {result.returncode}: {(result.stderr or result.stdout).strip()[-800:]}"
+        )
+    return Finished(result.returncode, result.stdout, result.stderr)

@@ -1,8 +1,4 @@
-"""Faults of cluster DNS: what servers are told of each other, what they answer, and how pods look names up.
-
-`faults` makes those of a lab that it is told. Where service ranges are routed, other clusters are asked at the
-ClusterIP of their DNS; elsewhere at a port of each node.
-"""
+"""Cluster DNS faults (NET-DNS): Corefiles, upstream servers, lost responses and database pod records."""
 
 from __future__ import annotations
 
@@ -15,7 +11,7 @@ from analysis.facts import POSTGRESQL, SecurityRule
 from lab.dns import server
 from lab.faults.model import Confirm, Control, Create, Fault, FaultError, Filter, Patch
 from lab.faults.steps.cloud import group_changed, group_says, with_rule
-from lab.faults.steps.node import place, table_is_loaded
+from lab.faults.steps.node import dropped_in, place, table_is_loaded
 from lab.faults.steps.objects import object_says
 from lab.kube.objects import is_ready
 from lab.network.cloud import ANYBODY, UDP
@@ -31,135 +27,122 @@ _OPENED_PORT = 30053
 _NOBODY = "198.51.100.99"
 
 UNRESOLVED = frozenset({"NET-DNS-006", "NET-DNS-007", "NET-DNS-008", "NET-DNS-014"})
-"""What is lost when a cluster finds no names in the zone of another one, and is told so at once."""
+"""Affected when queries for a remote zone fail immediately."""
 
 SILENT = UNRESOLVED | {"NET-DNS-005", "NET-DNS-010", "NET-DNS-013"}
-"""What is lost when nobody answers for that zone."""
+"""Affected when queries for a remote zone time out."""
 
 Change = Callable[[str], str]
 
 
 @dataclass(frozen=True)
 class CorefileChanged:
-    """Another text for a cluster's Corefile."""
+    """Edit a cluster's Corefile."""
 
     region: LabRegion
     change: Change
 
     def apply(self, control: Control) -> dict[str, Any]:
-        """Write it and remember the old ConfigMap."""
+        """Write the Corefile and return the previous ConfigMap."""
         before = control.get(self.region.name, COREFILE)
         if before is None:
-            raise FaultError(f"{self.region.name}: there is no {COREFILE}")
+            raise FaultError(f"{self.region.name}: {COREFILE} not found")
         text = self.change(before["data"]["Corefile"])
         if text == before["data"]["Corefile"]:
-            raise FaultError(f"{self.region.name}: the change leaves the Corefile as it is")
+            raise FaultError(f"{self.region.name}: the edit does not change the Corefile")
         control.patch(self.region.name, COREFILE, {"data": {"Corefile": text}})
         return before
 
-    def heal(self, control: Control, memory: dict[str, Any]) -> None:
-        """Put it back."""
-        control.replace(self.region.name, COREFILE, memory)
+    def heal(self, control: Control, saved: dict[str, Any]) -> None:
+        """Restore the ConfigMap."""
+        control.replace(self.region.name, COREFILE, saved)
 
 
-def zone(region: LabRegion) -> str:
-    """The zone that a region shares."""
+def _zone(region: LabRegion) -> str:
     return f"{region.name}.{DOMAIN}"
 
 
-def member(region: LabRegion, number: int = 0) -> str:
-    """The full name of a database pod."""
-    return f"cockroachdb-{number}.cockroachdb.{zone(region)}"
+def _pod_fqdn(region: LabRegion, number: int = 0) -> str:
+    return f"cockroachdb-{number}.cockroachdb.{_zone(region)}"
 
 
-def block_of(text: str, region: LabRegion) -> str:
-    """The server block of a region's zone, as it stands in a Corefile."""
-    start = text.index(f"{zone(region)}:53 {{")
+def _server_block(text: str, region: LabRegion) -> str:
+    start = text.index(f"{_zone(region)}:53 {{")
     return text[start : text.index("\n}\n", start) + len("\n}\n")]
 
 
-def with_block(name: str, targets: Iterable[str]) -> Change:
-    """A further server block, which forwards a zone."""
+def _add_block(name: str, targets: Iterable[str]) -> Change:
     block = f"{name}:53 {{\n    errors\n    cache 2\n    forward . {' '.join(targets)}\n}}\n"
     return lambda text: text + block
 
 
-def targets_of(lab: LabTopology, region: LabRegion) -> list[str]:
-    """Where other clusters ask a region's DNS."""
+def _upstream_addresses(lab: LabTopology, region: LabRegion) -> list[str]:
+    """Return a region's DNS ClusterIP if service CIDRs are routed, otherwise its NodePort on every node."""
     if lab.plan.services_routed:
         return [str(region.plan.dns_address)]
     return [f"{node.address}:{region.dns_port}" for node in region.nodes]
 
 
-def forwarded_to(region: LabRegion, targets: Iterable[str]) -> Change:
-    """The zone of a region is forwarded to these."""
+def _set_upstreams(region: LabRegion, targets: Iterable[str]) -> Change:
 
     def change(text: str) -> str:
-        block = block_of(text, region)
+        block = _server_block(text, region)
         lines = [f"    forward . {' '.join(targets)}" if "forward ." in line else line for line in block.splitlines()]
         return text.replace(block, "\n".join(lines) + "\n")
 
     return change
 
 
-# --- what is seen without the suite's instruments -----------------------------------------------------------------
-
 _ASK = """
 import socket, struct, sys
 server, port, name, tcp = sys.argv[1], int(sys.argv[2]), sys.argv[3], sys.argv[4] == "tcp"
 labels = b"".join(bytes([len(word)]) + word.encode() for word in name.split("."))
 query = struct.pack("!6H", 7, 0x100, 1, 0, 0, 0) + labels + b"\\0\\0\\1\\0\\1"
-asker = socket.socket(socket.AF_INET, socket.SOCK_STREAM if tcp else socket.SOCK_DGRAM)
-asker.settimeout(2)
+sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM if tcp else socket.SOCK_DGRAM)
+sock.settimeout(2)
 try:
-    asker.connect((server, port))
-    asker.send((struct.pack("!H", len(query)) if tcp else b"") + query)
-    answer = asker.recv(4096)[2 if tcp else 0:]
-    if tcp and len(answer) < 12:
-        answer += asker.recv(4096)
+    sock.connect((server, port))
+    sock.send((struct.pack("!H", len(query)) if tcp else b"") + query)
+    response = sock.recv(4096)[2 if tcp else 0:]
+    if tcp and len(response) < 12:
+        response += sock.recv(4096)
 except OSError:
-    print("silence")
+    print("no response")
 else:
-    print(answer[3] & 15, struct.unpack_from("!H", answer, 6)[0])
+    print(response[3] & 15, struct.unpack_from("!H", response, 6)[0])
 """
-"""Prints the response code and the number of records, or "silence"."""
+"""Prints "RCODE ANCOUNT" for an A query, or "no response". Independent of the probe agent."""
 
 
-def asked(
+def _query_returns(
     source: LabRegion,
     name: str,
-    wanted: Callable[[str], bool],
+    predicate: Callable[[str], bool],
     *,
     server_at: tuple[str, int] | None = None,
     tcp: bool = False,
 ) -> Confirm:
-    """A pod of a region gets the wanted answer: "CODE RECORDS", or "silence"; from its cluster's DNS by default."""
+    """Confirm the result of an A query from a pod in `source`, sent to its cluster DNS by default."""
     address, port = server_at or (str(source.plan.dns_address), 53)
     argv = ["python3", "-I", "-S", "-c", _ASK, address, str(port), name, "tcp" if tcp else "udp"]
-    return lambda control: wanted(control.run(f"{source.name}/cockroachdb-0", argv).out.strip())
+    return lambda control: predicate(control.run(f"{source.name}/cockroachdb-0", argv).out.strip())
 
 
-def unresolved(source: LabRegion, name: str) -> Confirm:
-    """The name does not lead anywhere there."""
-    return asked(source, name, lambda answer: not answer.startswith("0 ") or answer == "0 0")
+def _unresolved(source: LabRegion, name: str) -> Confirm:
+    return _query_returns(source, name, lambda response: not response.startswith("0 ") or response == "0 0")
 
 
-def resolves(source: LabRegion, name: str) -> Confirm:
-    """The name leads somewhere there."""
-    return asked(source, name, lambda answer: answer.startswith("0 ") and answer != "0 0")
+def _resolves(source: LabRegion, name: str) -> Confirm:
+    return _query_returns(source, name, lambda response: response.startswith("0 ") and response != "0 0")
 
 
-def refused_by(node: LabNode) -> Confirm:
-    """The last word of the DNS servers of that node is that they refused their configuration."""
+def _reload_failed(node: LabNode) -> Confirm:
     log = host_tree(node.name) / server.FOLDER / server.LOG
     return lambda control: "reload failed" in control.run(place(node), ["tail", "-n", "1", str(log)], check=False).out
 
 
-# --- the catalogue ------------------------------------------------------------------------------------------------
-
-
 def faults(lab: LabTopology) -> tuple[Fault, ...]:
-    """What can go wrong with the DNS of this lab."""
+    """Return the DNS faults for a lab."""
     first, second, third = lab.regions[:3]
     return (
         *_told(lab, first, second, third),
@@ -172,18 +155,17 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
 
 
 def _told(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRegion) -> tuple[Fault, ...]:
-    """What is wrong in a Corefile."""
     typo = _misspelt(third.name)
-    kept_by_k3s = () if lab.plan.services_routed else (_belongs_to_k3s(second),)
+    k3s_faults = () if lab.plan.services_routed else (_belongs_to_k3s(second),)
     return (
-        *kept_by_k3s,
+        *k3s_faults,
         Fault(
             name="remote-zone-missing",
             summary=f"{second.name} has no server block for the zone of {third.name}",
             layer=Layer.DNS,
             requirement="NET-DNS-001",
-            steps=(CorefileChanged(second, lambda text: text.replace(block_of(text, third), "")),),
-            confirm=unresolved(second, member(third)),
+            steps=(CorefileChanged(second, lambda text: text.replace(_server_block(text, third), "")),),
+            confirm=_unresolved(second, _pod_fqdn(third)),
             follows=UNRESOLVED,
         ),
         Fault(
@@ -191,56 +173,58 @@ def _told(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRegio
             summary=f"{second.name} forwards its own zone to {first.name}, which forwards it back",
             layer=Layer.DNS,
             requirement="NET-DNS-002",
-            steps=(CorefileChanged(second, with_block(zone(second), targets_of(lab, first))),),
-            confirm=unresolved(second, member(second)),
+            steps=(CorefileChanged(second, _add_block(_zone(second), _upstream_addresses(lab, first))),),
+            confirm=_unresolved(second, _pod_fqdn(second)),
             follows=SILENT | {"NET-DNS-011", "NET-DNS-016"},
         ),
         Fault(
             name="forwarding-loop",
-            summary=f"{first.name} and {second.name} each ask the other about the zone of {third.name}",
+            summary=f"{first.name} and {second.name} forward the zone of {third.name} to each other",
             layer=Layer.DNS,
             requirement="NET-DNS-002",
             steps=(
-                CorefileChanged(first, forwarded_to(third, targets_of(lab, second))),
-                CorefileChanged(second, forwarded_to(third, targets_of(lab, first))),
+                CorefileChanged(first, _set_upstreams(third, _upstream_addresses(lab, second))),
+                CorefileChanged(second, _set_upstreams(third, _upstream_addresses(lab, first))),
             ),
-            confirm=unresolved(second, member(third)),
+            confirm=_unresolved(second, _pod_fqdn(third)),
             follows=SILENT | {"NET-DNS-016"},
         ),
         Fault(
             name="zone-typo",
-            summary=f"{second.name} spells the zone of {third.name} {typo!r}",
+            summary=f"{second.name} misspells the zone of {third.name} as {typo!r}",
             layer=Layer.DNS,
             requirement="NET-DNS-003",
-            steps=(CorefileChanged(second, lambda text: text.replace(zone(third), f"{typo}.{DOMAIN}")),),
-            confirm=unresolved(second, member(third)),
+            steps=(CorefileChanged(second, lambda text: text.replace(_zone(third), f"{typo}.{DOMAIN}")),),
+            confirm=_unresolved(second, _pod_fqdn(third)),
             follows=UNRESOLVED | {"NET-DNS-001"},
         ),
         Fault(
             name="extra-brace",
-            summary=f"the Corefile of {second.name} has a closing brace too many; its servers run with the former one",
+            summary=f"the Corefile of {second.name} has an extra closing brace; the servers keep the previous one",
             layer=Layer.DNS,
             requirement="NET-DNS-004",
             steps=(
                 CorefileChanged(
-                    second, lambda text: text.replace(block_of(text, first), block_of(text, first) + "}\n")
+                    second, lambda text: text.replace(_server_block(text, first), _server_block(text, first) + "}\n")
                 ),
             ),
-            confirm=refused_by(second.nodes[0]),
+            confirm=_reload_failed(second.nodes[0]),
         ),
         Fault(
             name="private-names-shared",
             summary=f"{second.name} forwards the zone of kube-system to {third.name}",
             layer=Layer.DNS,
             requirement="NET-DNS-018",
-            steps=(CorefileChanged(second, with_block(f"kube-system.{DOMAIN}", targets_of(lab, third))),),
-            # Its own servers' names are asked of the other cluster too, so that nobody can tell who answers there.
-            confirm=asked(second, f"kube-dns.kube-system.{DOMAIN}", lambda answer: answer.startswith("0 1")),
+            steps=(CorefileChanged(second, _add_block(f"kube-system.{DOMAIN}", _upstream_addresses(lab, third))),),
+            # The name of kube-dns is forwarded too, so it no longer identifies the responding cluster.
+            confirm=_query_returns(
+                second, f"kube-dns.kube-system.{DOMAIN}", lambda response: response.startswith("0 1")
+            ),
             follows=frozenset({"NET-DNS-001", "NET-DNS-003", "NET-POD-008"}),
         ),
         Fault(
             name="dns-ttl-too-long",
-            summary=f"names of {first.name} may be kept for an hour, and {third.name} keeps them",
+            summary=f"records of {first.name} have a TTL of one hour, and {third.name} caches them that long",
             layer=Layer.DNS,
             requirement="NET-DNS-011",
             steps=(
@@ -248,11 +232,11 @@ def _told(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRegio
                 CorefileChanged(
                     third,
                     lambda text: text.replace(
-                        block_of(text, first), block_of(text, first).replace("cache 2", "cache 3600")
+                        _server_block(text, first), _server_block(text, first).replace("cache 2", "cache 3600")
                     ),
                 ),
             ),
-            confirm=resolves(third, member(first)),
+            confirm=_resolves(third, _pod_fqdn(first)),
         ),
     )
 
@@ -261,7 +245,7 @@ def _belongs_to_k3s(region: LabRegion) -> Fault:
     annotation, addon = "objectset.rio.cattle.io/owner-gvk", "k3s.cattle.io/v1, Kind=Addon"
     return Fault(
         name="corefile-belongs-to-k3s",
-        summary=f"the zones of other clusters were added to a ConfigMap of {region.name} that k3s writes at each start",
+        summary=f"remote zones in {region.name} are in a ConfigMap that k3s overwrites at every start",
         layer=Layer.DNS,
         requirement="NET-DNS-016",
         steps=(Patch(region.name, COREFILE, {"metadata": {"annotations": {annotation: addon}}}),),
@@ -270,56 +254,55 @@ def _belongs_to_k3s(region: LabRegion) -> Fault:
 
 
 def _upstreams(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRegion) -> tuple[Fault, ...]:
-    """What is wrong with those that are asked."""
     routed = lab.plan.services_routed
     stale = [str(third.plan.service_cidr[99])] if routed else [f"{n.address}:{_STALE_PORT}" for n in third.nodes]
     port = 53 if routed else third.dns_port
     address = str(third.plan.dns_address) if routed else "{ " + ", ".join(str(n.address) for n in third.nodes) + " }"
-    silence = f"ip daddr {address} meta l4proto {{ tcp, udp }} th dport {port} counter drop"
-    seen = frozenset({"NET-POD-008"}) if routed else frozenset()
+    queries = f"ip daddr {address} meta l4proto {{ tcp, udp }} th dport {port}"
+    service_checks = frozenset({"NET-POD-008"}) if routed else frozenset()
     faults = (
         Fault(
             name="stale-forward-address",
-            summary=f"{second.name} asks for names of {third.name} where its DNS was once",
+            summary=f"{second.name} forwards the zone of {third.name} to a stale address",
             layer=Layer.DNS,
             requirement="NET-DNS-005",
-            steps=(CorefileChanged(second, forwarded_to(third, stale)),),
-            confirm=unresolved(second, member(third)),
+            steps=(CorefileChanged(second, _set_upstreams(third, stale)),),
+            confirm=_unresolved(second, _pod_fqdn(third)),
             follows=SILENT,
         ),
         Fault(
             name="all-forwarders-dead",
-            summary=f"nobody in {second.name} gets through to the DNS of {third.name} any more",
+            summary=f"pods in {second.name} cannot reach any DNS server of {third.name}",
             layer=Layer.DNS,
             requirement="NET-DNS-005",
-            steps=_at_all(second, silence),
-            confirm=unresolved(second, f"nobody.{zone(third)}"),
-            follows=SILENT | seen,
+            steps=dropped_in(second, queries),
+            confirm=_unresolved(second, f"nonexistent.{_zone(third)}"),
+            follows=SILENT | service_checks,
         ),
         Fault(
             name="external-names-broken",
-            summary=f"{second.name} asks a resolver for external names that is not there",
+            summary=f"{second.name} forwards external names to a resolver that does not exist",
             layer=Layer.DNS,
             requirement="NET-DNS-012",
             steps=(CorefileChanged(second, lambda text: text.replace("/etc/resolv.conf", _NOBODY)),),
-            confirm=unresolved(second, str(lab.plan.external_name)),
+            confirm=_unresolved(second, str(lab.plan.external_name)),
             follows=frozenset({"NET-DNS-015"}),
         ),
         Fault(
             name="external-names-by-another-cluster",
-            summary=f"{second.name} asks {third.name} for external names",
+            summary=f"{second.name} forwards external names to {third.name}",
             layer=Layer.DNS,
             requirement="NET-DNS-015",
             steps=(
                 CorefileChanged(
-                    second, lambda text: text.replace("/etc/resolv.conf", " ".join(targets_of(lab, third)))
+                    second, lambda text: text.replace("/etc/resolv.conf", " ".join(_upstream_addresses(lab, third)))
                 ),
             ),
-            confirm=resolves(second, str(lab.plan.external_name)),
+            confirm=_resolves(second, str(lab.plan.external_name)),
         ),
         Fault(
             name="single-dns-server",
-            summary=f"a single server answers for all of {third.name}",
+            summary=f"{third.name} has a single DNS replica",
             layer=Layer.DNS,
             requirement="NET-DNS-014",
             steps=(Patch(third.name, DEPLOYMENT, {"spec": {"replicas": 1}}),),
@@ -328,74 +311,75 @@ def _upstreams(lab: LabTopology, first: LabRegion, second: LabRegion, third: Lab
     )
     if routed:
         return faults
-    one = third.nodes[-1]
+    node = third.nodes[-1]
     return (
         *faults,
         Fault(
             name="one-forwarder-dead",
-            summary=f"{one.name}, one of the nodes that are asked for names of {third.name}, does not answer",
+            summary=f"{node.name}, one upstream for the zone of {third.name}, does not respond",
             layer=Layer.DNS,
             requirement="NET-DNS-005",
             steps=(
                 Filter(
-                    place(one),
+                    place(node),
                     "  chain prerouting { type filter hook prerouting priority raw; "
-                    f"ip daddr {one.address} udp dport {third.dns_port} counter drop; }}",
+                    f"ip daddr {node.address} udp dport {third.dns_port} counter drop; }}",
                 ),
             ),
-            confirm=table_is_loaded(place(one)),
+            confirm=table_is_loaded(place(node)),
             follows=frozenset({"NET-DNS-006", "NET-DNS-008", "NET-DNS-010", "NET-DNS-014", "NET-DNS-016"}),
         ),
         Fault(
             name="one-upstream-only",
-            summary=f"{second.name} asks a single node for names of {third.name}",
+            summary=f"{second.name} forwards the zone of {third.name} to a single node",
             layer=Layer.DNS,
             requirement="NET-DNS-014",
-            steps=(CorefileChanged(second, forwarded_to(third, targets_of(lab, third)[:1])),),
-            confirm=resolves(second, member(third)),
+            steps=(CorefileChanged(second, _set_upstreams(third, _upstream_addresses(lab, third)[:1])),),
+            confirm=_resolves(second, _pod_fqdn(third)),
         ),
     )
 
 
 def _answers(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRegion) -> tuple[Fault, ...]:
-    """What is wrong with answers on their way."""
     routed = lab.plan.services_routed
     port = 53 if routed else third.dns_port
     address = str(third.plan.dns_address) if routed else "{ " + ", ".join(str(n.address) for n in third.nodes) + " }"
-    nxdomain = f"ip saddr {address} udp sport {port} @th,92,4 3 counter drop"
-    opened = third.dns_port if not routed else _OPENED_PORT
-    rule = SecurityRule("DnsForAll", True, UDP, (ANYBODY,), ports=(opened, opened), priority=340)
-    entrance = f"{_SYSTEM_SERVICES}/{'kube-dns' if routed else 'kube-dns-lb'}"
-    published = [
+    nxdomain = f"ip saddr {address} udp sport {port} @th,92,4 3"
+    node_port = third.dns_port if not routed else _OPENED_PORT
+    rule = SecurityRule("DnsForAll", True, UDP, (ANYBODY,), ports=(node_port, node_port), priority=340)
+    service = f"{_SYSTEM_SERVICES}/{'kube-dns' if routed else 'kube-dns-lb'}"
+    ports = [
         {"name": "dns", "port": 53, "protocol": "UDP", "targetPort": 53, "nodePort": _OPENED_PORT},
         {"name": "dns-tcp", "port": 53, "protocol": "TCP", "targetPort": 53},
     ]
     tcp_lost = (
-        _at_all(second, f"ip daddr {address} tcp dport 53 counter drop")
+        dropped_in(second, f"ip daddr {address} tcp dport 53")
         if routed
-        else (Patch(third.name, entrance, {"spec": {"ports": [_udp_port(third)]}}),)
+        else (Patch(third.name, service, {"spec": {"ports": [_udp_port(third)]}}),)
     )
     return (
         Fault(
             name="nxdomain-dropped",
-            summary=f"answers that a name is not there get lost between {third.name} and {second.name}",
+            summary=f"NXDOMAIN responses from {third.name} to {second.name} are dropped",
             layer=Layer.DNS,
             requirement="NET-DNS-010",
-            steps=_at_all(second, nxdomain),
-            confirm=asked(second, f"nobody.{zone(third)}", lambda answer: not answer.startswith("3 ")),
-            # This lab's servers forward over UDP what they are asked over TCP.
+            steps=dropped_in(second, nxdomain),
+            confirm=_query_returns(
+                second, f"nonexistent.{_zone(third)}", lambda response: not response.startswith("3 ")
+            ),
+            # The lab's DNS servers forward TCP queries over UDP.
             follows=frozenset({"NET-DNS-005", "NET-DNS-013", "NET-DNS-014"}),
         ),
         Fault(
             name="udp-only",
-            summary=f"the DNS of {third.name} cannot be asked over TCP from {second.name}",
+            summary=f"DNS of {third.name} is unreachable over TCP from {second.name}",
             layer=Layer.DNS,
             requirement="NET-DNS-013",
             steps=tcp_lost,
-            confirm=asked(
+            confirm=_query_returns(
                 second,
-                f"nothing.{zone(third)}",
-                lambda answer: not answer.startswith("3 "),
+                f"nothing.{_zone(third)}",
+                lambda response: not response.startswith("3 "),
                 server_at=(str(third.plan.dns_address if routed else third.nodes[0].address), port),
                 tcp=True,
             ),
@@ -403,11 +387,11 @@ def _answers(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRe
         ),
         Fault(
             name="dns-open-to-the-internet",
-            summary=f"the security group of {third.name} lets everybody ask its DNS",
+            summary=f"the security group of {third.name} allows DNS from any source",
             layer=Layer.DNS,
             requirement="NET-DNS-017",
             steps=(
-                *((Patch(third.name, entrance, {"spec": {"type": "NodePort", "ports": published}}),) if routed else ()),
+                *((Patch(third.name, service, {"spec": {"type": "NodePort", "ports": ports}}),) if routed else ()),
                 group_changed(lab, third, with_rule(rule)),
             ),
             confirm=group_says(lab, third, r"DnsForAll"),
@@ -417,22 +401,21 @@ def _answers(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRe
 
 
 def _members(region: LabRegion) -> tuple[Fault, ...]:
-    """What is wrong with the database's Services and pods."""
     services = f"/api/v1/namespaces/{region.name}/services"
     slices = f"/apis/discovery.k8s.io/v1/namespaces/{region.name}/endpointslices"
     stateful_set = f"/apis/apps/v1/namespaces/{region.name}/statefulsets/cockroachdb"
-    stray = str(region.nodes[-1].block[-2])
+    stale_address = str(region.nodes[-1].block[-2])
     replicas = DATABASE_REPLICAS[POSTGRESQL]
     last_only = {"updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": replicas - 1}}}
-    last = f"/api/v1/namespaces/{region.name}/pods/cockroachdb-{replicas - 1}"
+    last_pod = f"/api/v1/namespaces/{region.name}/pods/cockroachdb-{replicas - 1}"
     return (
         Fault(
             name="duplicate-pod-record",
-            summary=f"a slice that somebody left gives cockroachdb-0 of {region.name} a second address",
+            summary=f"a stale EndpointSlice gives cockroachdb-0 in {region.name} a second A record",
             layer=Layer.DNS,
             requirement="NET-DNS-006",
-            steps=(Create(region.name, slices, _slice("stray-member", stray, "cockroachdb-0")),),
-            confirm=asked(region, member(region), lambda answer: answer == "0 2"),
+            steps=(Create(region.name, slices, _slice("stray-member", stale_address, "cockroachdb-0")),),
+            confirm=_query_returns(region, _pod_fqdn(region), lambda response: response == "0 2"),
             follows=frozenset({"NET-DNS-007", "NET-DNS-008"}),
         ),
         Fault(
@@ -445,19 +428,21 @@ def _members(region: LabRegion) -> tuple[Fault, ...]:
                     region.name, stateful_set, {"spec": {**last_only, "template": {"spec": {"dnsPolicy": "Default"}}}}
                 ),
             ),
-            confirm=_rolled(region, last, ("spec", "dnsPolicy"), "Default"),
+            confirm=_rolled(region, last_pod, ("spec", "dnsPolicy"), "Default"),
         ),
         Fault(
             name="stale-headless-endpoint",
             summary=f"the headless Service of {region.name} lists an address that no database pod has",
             layer=Layer.DNS,
             requirement="NET-DNS-008",
-            steps=(Create(region.name, slices, _slice("stray-address", stray, None)),),
-            confirm=asked(region, f"cockroachdb.{zone(region)}", lambda answer: answer == f"0 {replicas + 1}"),
+            steps=(Create(region.name, slices, _slice("stray-address", stale_address, None)),),
+            confirm=_query_returns(
+                region, f"cockroachdb.{_zone(region)}", lambda response: response == f"0 {replicas + 1}"
+            ),
         ),
         Fault(
             name="unready-pods-unpublished",
-            summary=f"the headless Service of {region.name} leaves out pods that are not Ready",
+            summary=f"the headless Service of {region.name} omits pods that are not Ready",
             layer=Layer.DNS,
             requirement="NET-DNS-009",
             steps=(Patch(region.name, f"{services}/cockroachdb", {"spec": {"publishNotReadyAddresses": False}}),),
@@ -465,7 +450,7 @@ def _members(region: LabRegion) -> tuple[Fault, ...]:
         ),
         Fault(
             name="wrong-subdomain",
-            summary=f"a database pod of {region.name} was made for another Service than the headless one",
+            summary=f"the subdomain of a database pod in {region.name} is not the headless Service",
             layer=Layer.DNS,
             requirement="NET-DNS-019",
             steps=(
@@ -481,53 +466,46 @@ def _members(region: LabRegion) -> tuple[Fault, ...]:
                     },
                 ),
             ),
-            confirm=_rolled(region, last, ("spec", "subdomain"), "cockroachdb-public"),
+            confirm=_rolled(region, last_pod, ("spec", "subdomain"), "cockroachdb-public"),
             follows=frozenset({"NET-DNS-006", "NET-DNS-007", "NET-DNS-008"}),
         ),
     )
 
 
 def _last_falls_over(region: LabRegion, other: LabRegion) -> Fault:
-    refused = _falls_over(region, other)
+    base = _falls_over(region, other)
     return replace(
-        refused,
+        base,
         name="single-dns-server-fails-on-restart",
-        summary=f"a single server answers for all of {region.name}, and would not start with its configuration",
+        summary=f"{region.name} has a single DNS replica, which cannot restart with its Corefile",
         requirement="NET-DNS-014",
-        steps=(Patch(region.name, DEPLOYMENT, {"spec": {"replicas": 1}}), *refused.steps),
-        confirm=lambda control: any(refused_by(node)(control) for node in region.nodes),
+        steps=(Patch(region.name, DEPLOYMENT, {"spec": {"replicas": 1}}), *base.steps),
+        confirm=lambda control: any(_reload_failed(node)(control) for node in region.nodes),
     )
 
 
 def _falls_over(region: LabRegion, other: LabRegion) -> Fault:
     return Fault(
         name="dns-servers-fail-on-restart",
-        summary=f"the DNS servers of {region.name} refused their configuration long ago, and would not start with it",
+        summary=f"the DNS servers of {region.name} failed to reload their Corefile and cannot restart with it",
         layer=Layer.DNS,
         requirement="NET-DNS-016",
         steps=(
             CorefileChanged(
                 region,
-                lambda text: text.replace(block_of(text, other), block_of(text, other).replace("errors", "erorrs")),
+                lambda text: text.replace(
+                    _server_block(text, other), _server_block(text, other).replace("errors", "erorrs")
+                ),
             ),
         ),
-        confirm=refused_by(region.nodes[0]),
+        confirm=_reload_failed(region.nodes[0]),
         follows=frozenset({"NET-DNS-004"}),
     )
 
 
-# --- parts --------------------------------------------------------------------------------------------------------
-
-
 def _misspelt(name: str) -> str:
-    """The name with two letters the other way round: "northeurpoe"."""
+    """Transpose two letters, as in "northeurpoe"."""
     return name.replace("west", "wset") if "west" in name else f"{name[:-3]}{name[-2]}{name[-3]}{name[-1]}"
-
-
-def _at_all(region: LabRegion, rule: str) -> tuple[Filter, ...]:
-    """All nodes of a region treat so what they forward for their pods."""
-    chain = f"  chain forward {{ type filter hook forward priority -10; {rule}; }}"
-    return tuple(Filter(place(node), chain) for node in region.nodes)
 
 
 def _udp_port(region: LabRegion) -> dict[str, Any]:
@@ -547,10 +525,10 @@ def _slice(name: str, address: str, hostname: str | None) -> dict[str, Any]:
 
 
 def _rolled(region: LabRegion, pod: str, keys: tuple[str, ...], value: object) -> Confirm:
-    """A pod was made anew, with that value, and is ready again."""
-    says = object_says(region.name, pod, keys, value)
+    """Confirm that a pod was recreated with the field value and is Ready."""
+    has_value = object_says(region.name, pod, keys, value)
 
     def confirm(control: Control) -> bool:
-        return says(control) and is_ready(control.get(region.name, pod) or {})
+        return has_value(control) and is_ready(control.get(region.name, pod) or {})
 
     return confirm

@@ -6,11 +6,10 @@ An id that a profile does not check has no effect there.
 from __future__ import annotations
 
 BETWEEN_REGIONS = frozenset({"NET-POL-005", "NET-POL-006"})
-"""What the database's pods of different regions do with each other."""
+"""Allowed flows between database pods of different regions."""
 
 DENIALS = frozenset({"NET-POL-007", "NET-POL-011", "NET-POL-013", "NET-POL-015", "NET-POL-017"})
-"""What says that something is stopped: not so where nothing is enforced, and not proven where the flow that must pass
-beside it, its control, does not."""
+"""Denied flows: violated without enforcement, inconclusive if their positive control fails."""
 
 REMOTE_NAMES = frozenset(
     {
@@ -27,14 +26,13 @@ REMOTE_NAMES = frozenset(
         "NET-DNS-019",
     }
 )
-"""What cannot be asked for when questions to another region's DNS servers, or their answers, are lost."""
+"""Affected when DNS queries to a remote region, or their responses, are lost."""
 
 BETWEEN_PODS = BETWEEN_REGIONS | DENIALS | {"NET-POL-001", "NET-POL-012"}
-"""What policy lets pods of different regions do, and what cannot be proven of it where the one does not reach the
-other."""
+"""Policy requirements that need pod connectivity between regions."""
 
 SENDERS_HIDDEN = BETWEEN_PODS | {"NET-POD-004", "NET-POL-008"}
-"""What turns where pods come in under an address that is not theirs: policy knows them by it."""
+"""Affected by SNAT between pods, because policy identifies a pod by its source IP."""
 
 MESH_PATHS = (
     REMOTE_NAMES
@@ -52,7 +50,7 @@ MESH_PATHS = (
         "NET-MTU-004",
     }
 )
-"""What is lost with any path between the pods of two regions."""
+"""Affected when any pod-to-pod path between two regions fails."""
 
 OVERLAY_SEVERED = MESH_PATHS | {
     "NET-ROUTE-006",
@@ -68,7 +66,7 @@ OVERLAY_SEVERED = MESH_PATHS | {
     "MESH-CP-011",
     "MESH-CP-015",
 }
-"""What is lost when packets of tunnels do not get from one region to another."""
+"""Affected when tunnel packets between two regions are dropped."""
 
 UNTRIED = frozenset(
     {
@@ -76,7 +74,7 @@ UNTRIED = frozenset(
         *("NET-POL-008", "NET-POL-009", "NET-POL-010", "NET-POL-021", "MESH-CP-018"),
     }
 )
-"""What nobody tries while nodes of two regions do not reach each other: see `fixtures.requirements`."""
+"""Not run while the underlay between two regions is down; see `fixtures.requirements`."""
 
 SEVERED = (
     OVERLAY_SEVERED
@@ -96,16 +94,16 @@ SEVERED = (
         "NET-POL-016",
     }
 )
-"""What is lost when no packets at all do: engines of policy no longer hear of the other cluster's pods either."""
+"""Affected when all packets between two regions are dropped, including endpoint updates for policy."""
 
 FORMED = frozenset(f"DB-FORM-{number:03}" for number in (1, 2, 3, 8, 9, 10, 11, 12, 13, 14, 18, 19, 22))
-"""What is asked of nodes, and cannot be told of one that does not answer."""
+"""Formation requirements that query every database node."""
 
 KNOCKED = frozenset(f"SEC-TLS-{number:03}" for number in (1, 2, 5, 6, 13, 14, 15))
-"""What is seen at the entrances of a pod, and not where nobody answers."""
+"""TLS requirements that connect to every database pod."""
 
 SERVED = frozenset({"DB-SURV-012", "NET-MTU-010"})
-"""What is asked of sessions that can write. No outage is made for a fault that shows without one."""
+"""Requirements that need a writable SQL session. Outages are omitted: only DB-SURV faults run them."""
 
 DOWN = (
     FORMED
@@ -113,7 +111,7 @@ DOWN = (
     | SERVED
     | {"DB-FORM-004", "DB-FORM-015", "DB-FORM-020", "SEC-TLS-008", "SEC-TLS-010", "SEC-TLS-011", "SEC-TLS-012"}
 )
-"""What turns, or cannot be told, where a pod of the database does not serve."""
+"""Affected when a database pod is down."""
 
 CUT_OFF = MESH_PATHS | {
     "NET-POD-006",
@@ -137,7 +135,7 @@ CUT_OFF = MESH_PATHS | {
     "NET-DNS-015",
     "NET-MTU-005",
 }
-"""What a node, or a region, that has lost its sessions takes with it."""
+"""Affected when a node or region loses its BGP sessions."""
 
 UNCONNECTED = (
     BETWEEN_REGIONS
@@ -153,7 +151,7 @@ UNCONNECTED = (
         "NET-POL-016",
     }
 )
-"""What cannot be done, or proven, with an access that is of no use: pods that have come since are not known."""
+"""Affected when Calico cannot access a remote cluster, and so does not learn its new pods."""
 
 UNREACHED_STORE = BETWEEN_PODS | frozenset(
     {
@@ -173,8 +171,7 @@ UNREACHED_STORE = BETWEEN_PODS | frozenset(
         "MESH-CP-018",
     }
 )
-"""What cannot be done, or proven, where a store is not reached: a federation that is not seen whole proves nothing, and
-policy knows no pod that was made meanwhile."""
+"""Affected when a Cilium kvstore is unreachable: mesh state is incomplete and policy misses new remote pods."""
 
 LOST_ON_RESTART = (
     UNREACHED_STORE
@@ -199,4 +196,4 @@ LOST_ON_RESTART = (
         "MESH-CP-015",
     }
 )
-"""What an agent lacks that has started without the other clusters' stores."""
+"""Affected when a Cilium agent starts without access to the remote kvstores."""

@@ -1,8 +1,7 @@
-"""Faults: ways to break an environment on purpose, each with its proof and its cure.
+"""The fault injection model: a fault is a sequence of reversible steps and a condition that confirms its effect.
 
-A fault is apply, confirm, heal. It names the requirement that it must turn violated and those that may turn with it
-because they follow from the first; any other requirement that turns is a false alarm of the suite. Faults are data
-made of a few kinds of steps, so that a catalogue of them reads as a list of what can go wrong.
+Each fault names the requirement that it must violate and those that may fail as a consequence. Any other failing
+requirement is a false alarm. See docs/internals/fault-injection.md.
 """
 
 from __future__ import annotations
@@ -17,16 +16,16 @@ from analysis.core.plan import Plan
 
 
 class FaultError(Exception):
-    """A fault could not be planted, confirmed or healed; the environment's state is then not to be trusted."""
+    """A fault could not be applied, confirmed or healed. The state of the lab is unknown afterwards."""
 
 
 PLANTED_TABLE = ("inet", "planted")
-"""Family and name of the nftables table that filters are planted in."""
+"""Family and name of the nftables table for injected filters."""
 
 
 @dataclass(frozen=True)
 class Finished:
-    """A command that ended: its exit code and both streams as text."""
+    """The exit code, stdout and stderr of a command."""
 
     code: int
     out: str
@@ -34,118 +33,118 @@ class Finished:
 
 
 class Control(Protocol):
-    """Full power over an environment: commands on its nodes, and its API with all rights.
+    """Administrative access to a lab's nodes and Kubernetes APIs.
 
-    A place is "REGION/NAME" as in `meshproof lab exec`: a node, a pod, or "REGION/vpc" for the region's router.
-    Object paths are API paths ("/apis/crd.projectcalico.org/v1/ippools/default-ipv4-ippool").
+    A location is "REGION/NAME", as in `meshproof lab exec`: a node, a pod, or "REGION/vpc" for the VPC router. A path
+    is an API path such as "/api/v1/nodes/NAME". Failures raise `FaultError`.
     """
 
     @property
     def plan(self) -> Plan:
-        """What the environment was designed to be."""
+        """The lab's intended configuration."""
         ...
 
     @property
     def pki(self) -> Path:
-        """The folder with the keys and certificates that the environment was built with."""
+        """The directory of the lab's keys and certificates."""
         ...
 
-    def run(self, place: str, argv: Sequence[str], *, text: str | None = None, check: bool = True) -> Finished:
-        """Run a command there. With `check`, a non-zero exit raises FaultError with both streams."""
+    def run(self, location: str, argv: Sequence[str], *, text: str | None = None, check: bool = True) -> Finished:
+        """Run a command with `text` on stdin. With `check`, a non-zero exit code raises `FaultError`."""
         ...
 
     def get(self, region: str, path: str) -> dict[str, Any] | None:
-        """The object at that path, or None when there is none."""
+        """Return an object, or None if it does not exist."""
         ...
 
     def create(self, region: str, path: str, manifest: dict[str, Any]) -> None:
-        """Create an object in the collection at that path."""
+        """Create an object in a collection."""
         ...
 
     def replace(self, region: str, path: str, manifest: dict[str, Any]) -> None:
-        """Put an object's content, whatever its resource version."""
+        """Replace an object regardless of its resourceVersion."""
         ...
 
     def patch(self, region: str, path: str, patch: dict[str, Any]) -> None:
-        """Apply a JSON merge patch (RFC 7386); status fields go to the path's status subresource by its path."""
+        """Apply a JSON merge patch (RFC 7386). To patch the status, append "/status" to the path."""
         ...
 
     def delete(self, region: str, path: str) -> None:
-        """Delete an object; gone already is fine."""
+        """Delete an object if it exists."""
         ...
 
 
 class Step(Protocol):
-    """One reversible change. `apply` returns what `heal` needs to put everything back."""
+    """One reversible change to a lab."""
 
     def apply(self, control: Control) -> Any:
-        """Make the change."""
+        """Make the change and return the state that `heal` needs."""
         ...
 
-    def heal(self, control: Control, memory: Any) -> None:
-        """Undo what `apply` did, after it came to its end."""
+    def heal(self, control: Control, saved: Any) -> None:
+        """Revert a completed `apply`, given its return value."""
         ...
 
 
 @dataclass(frozen=True)
 class Patch:
-    """Merge-patch an API object; healing puts the old content back."""
+    """Merge-patch an API object."""
 
     region: str
     path: str
     patch: dict[str, Any]
 
     def apply(self, control: Control) -> dict[str, Any]:
-        """Patch it and remember what it was."""
+        """Patch the object and return its previous content."""
         before = control.get(self.region, self.path)
         if before is None:
-            raise FaultError(f"{self.region}: there is no object {self.path} to patch")
+            raise FaultError(f"{self.region}: cannot patch {self.path}: not found")
         control.patch(self.region, self.path, self.patch)
         return before
 
-    def heal(self, control: Control, memory: dict[str, Any]) -> None:
-        """Replace it with what it was."""
-        control.replace(self.region, self.path, memory)
+    def heal(self, control: Control, saved: dict[str, Any]) -> None:
+        """Restore the object."""
+        control.replace(self.region, self.path, saved)
 
 
 @dataclass(frozen=True)
 class Create:
-    """Create an API object that should not be there."""
+    """Create an API object."""
 
     region: str
     collection: str
     manifest: dict[str, Any]
 
     def apply(self, control: Control) -> None:
-        """Create it."""
+        """Create the object."""
         control.create(self.region, self.collection, self.manifest)
 
-    def heal(self, control: Control, memory: None) -> None:
-        """Delete it."""
+    def heal(self, control: Control, saved: None) -> None:
+        """Delete the object."""
         control.delete(self.region, f"{self.collection}/{self.manifest['metadata']['name']}")
 
 
 @dataclass(frozen=True)
 class Delete:
-    """Delete an API object that should be there."""
+    """Delete an API object."""
 
     region: str
     path: str
 
     def apply(self, control: Control) -> dict[str, Any]:
-        """Delete it and remember it."""
+        """Delete the object and return it."""
         before = control.get(self.region, self.path)
         if before is None:
-            raise FaultError(f"{self.region}: there is no object {self.path} to delete")
+            raise FaultError(f"{self.region}: cannot delete {self.path}: not found")
         control.delete(self.region, self.path)
         return before
 
-    def heal(self, control: Control, memory: dict[str, Any]) -> None:
-        """Create it again, as a new object."""
-        manifest = {key: value for key, value in memory.items() if key != "status"}
+    def heal(self, control: Control, saved: dict[str, Any]) -> None:
+        """Recreate the object without its status and server-set metadata."""
+        manifest = {key: value for key, value in saved.items() if key != "status"}
         manifest["metadata"] = {
             key: value
-            for key, value in memory["metadata"].items()
+            for key, value in saved["metadata"].items()
             if key in ("name", "namespace", "labels", "annotations")
         }
         control.create(self.region, self.path.rpartition("/")[0], manifest)
@@ -153,55 +152,55 @@ class Delete:
 
 @dataclass(frozen=True)
 class Filter:
-    """Load the planted nftables table on a node or router. `body` is what stands inside the table's braces."""
+    """Load an nftables table whose chains and sets are given in `body`."""
 
     place: str
     body: str
 
     def apply(self, control: Control) -> None:
-        """Load it."""
+        """Load the table."""
         ruleset = f"table {' '.join(PLANTED_TABLE)} {{\n{self.body}\n}}\n"
         control.run(self.place, ["nft", "-f", "-"], text=ruleset)
 
-    def heal(self, control: Control, memory: None) -> None:
-        """Delete the table; absent already is fine."""
+    def heal(self, control: Control, saved: None) -> None:
+        """Delete the table if it exists."""
         control.run(self.place, ["nft", "delete", "table", *PLANTED_TABLE], check=False)
 
 
 @dataclass(frozen=True)
 class Command:
-    """Run one command to break and another to mend."""
+    """Run one command to inject a fault and another to revert it."""
 
     place: str
     breaking: tuple[str, ...]
     mending: tuple[str, ...]
 
     def apply(self, control: Control) -> None:
-        """Run the breaking command."""
+        """Run `inject`."""
         control.run(self.place, self.breaking)
 
-    def heal(self, control: Control, memory: None) -> None:
-        """Run the mending command; it may have nothing to do."""
+    def heal(self, control: Control, saved: None) -> None:
+        """Run `revert`, ignoring its exit code."""
         control.run(self.place, self.mending, check=False)
 
 
 Confirm = Callable[[Control], bool]
-"""True once the fault has the effect that makes it a fault, seen without the suite's own instruments."""
+"""Returns True once a fault has taken effect. Must not use the suite's probes."""
 
 
 @dataclass(frozen=True)
 class Fault:
-    """One way to break an environment.
+    """A catalogue entry: how to break a lab and which verdicts to expect.
 
     Attributes:
-        name: in kebab case, unique.
-        summary: one sentence, in the words of a post-mortem.
-        layer: where it sits.
-        requirement: the one that must be found violated.
-        follows: requirements that may turn (violated or inconclusive) because they follow from the first.
+        name: kebab case, unique within a profile.
+        summary: one sentence for `proof.md`.
+        layer: the layer that root cause analysis should report.
+        requirement: id of the requirement that must be violated.
         steps: applied in order, healed in reverse.
-        confirm: tells when the fault has taken effect.
-        database: it can only be planted where the database runs.
+        confirm: polled until the fault has taken effect.
+        follows: ids that may be violated or inconclusive as a consequence.
+        database: whether the fault needs a running database.
     """
 
     name: str
@@ -215,7 +214,7 @@ class Fault:
 
 
 class Planted:
-    """A fault that is being applied: remembers what each step needs to be undone, even when a later step fails."""
+    """Applies a fault and tracks its completed steps, so that they can be reverted even if a later step fails."""
 
     def __init__(self, fault: Fault, control: Control) -> None:
         self.fault = fault
@@ -223,21 +222,21 @@ class Planted:
         self._done: list[tuple[Step, Any]] = []
 
     def apply(self) -> None:
-        """Apply every step in order. A step that fails leaves the earlier ones to `heal`, and itself half done.
+        """Apply the steps in order.
 
         Raises:
-            FaultError: a step failed.
+            FaultError: a step failed. `heal` reverts the earlier steps, but not the failed one.
         """
         for step in self.fault.steps:
             self._done.append((step, step.apply(self._control)))
 
     def heal(self) -> None:
-        """Undo every applied step, last first; one that fails does not keep the others from being undone."""
+        """Revert the applied steps in reverse order, then raise `FaultError` if any of them failed."""
         errors = []
         while self._done:
-            step, memory = self._done.pop()
+            step, saved = self._done.pop()
             try:
-                step.heal(self._control, memory)
+                step.heal(self._control, saved)
             except FaultError as error:
                 errors.append(str(error))
         if errors:

@@ -1,4 +1,4 @@
-"""Faults that only outages show: who takes over, who must not, what is lost; each function makes one, for a lab."""
+"""Database faults that appear only during an outage (DB-SURV): failover, split brain, RTO and RPO."""
 
 from __future__ import annotations
 
@@ -27,89 +27,84 @@ BGP_PORT = 179
 
 
 def faults(lab: LabTopology) -> tuple[Fault, ...]:
-    """All of them. Each is tried against the outages that its requirement speaks of, and against no other check."""
+    """Return the survival faults. Each is tested only against the checks of its own requirement."""
     first, second, *_ = lab.regions
     return (
-        goal_of_a_zone(),
-        nobody_takes_over("database-failover-off", "DB-SURV-001"),
-        nobody_takes_over("database-primary-not-replaced", "DB-SURV-011"),
-        paused("database-region-does-not-rejoin", "DB-SURV-004"),
-        paused("database-pods-do-not-return", "DB-SURV-007"),
-        failover_slow(),
-        acknowledged_alone(),
-        acknowledged_unwritten(),
-        split_brain("database-split-brain", "DB-SURV-003"),
-        split_brain("database-writes-without-majority", "DB-SURV-006"),
-        no_grace(lab),
-        # The other region is lost first: the script is in a pod that has not been made anew by then.
-        failures_propagate(second, first),
-        drops_without_control_plane(lab),
-        routing_takes_data_along(lab),
-        clients_kept_at_home(lab),
+        _zone_survival_goal(),
+        _failover_disabled("database-failover-off", "DB-SURV-001"),
+        _failover_disabled("database-primary-not-replaced", "DB-SURV-011"),
+        _paused("database-region-does-not-rejoin", "DB-SURV-004"),
+        _paused("database-pods-do-not-return", "DB-SURV-007"),
+        _failover_slow(),
+        _acknowledges_unreplicated(),
+        _acknowledges_unwritten(),
+        _split_brain("database-split-brain", "DB-SURV-003"),
+        _split_brain("database-writes-without-majority", "DB-SURV-006"),
+        _no_grace_period(lab),
+        # `first` fails first, before any outage has recreated the pod that runs the script.
+        _failures_propagate(second, first),
+        _depends_on_api_server(lab),
+        _depends_on_mesh_control_plane(lab),
+        _client_failover_blocked(lab),
     )
 
 
-def goal_of_a_zone() -> Fault:
-    """Writes go on without a synchronous standby when there is none: the stand-in's goal is that of a zone then."""
+def _zone_survival_goal() -> Fault:
+    """Disable strict synchronous mode, the stand-in's equivalent of SURVIVE ZONE FAILURE."""
     return replicated(
         "database-zone-survival-goal",
-        "the database goes on without any other region when it has lost them",
+        "the database accepts writes without a synchronous standby in another region",
         "DB-SURV-012",
         {"synchronous_mode_strict": False},
         layer=Layer.SQL,
     )
 
 
-def nobody_takes_over(name: str, requirement: str) -> Fault:
-    """A lost primary is not replaced before it returns."""
+def _failover_disabled(name: str, requirement: str) -> Fault:
     return database_fault(
         name,
-        "no standby may take over when the primary is lost",
+        "failover is disabled on all standbys",
         requirement,
         StandbysTagged(lambda _primary: {"nofailover": True}),
         confirm=lambda control: (
-            sum(bool((each.get("tags") or {}).get("nofailover")) for each in members(control))
+            sum(bool((member.get("tags") or {}).get("nofailover")) for member in members(control))
             == len(control.plan.regions) - 1
         ),
     )
 
 
-def paused(name: str, requirement: str) -> Fault:
-    """A member that returns waits for somebody to start it."""
+def _paused(name: str, requirement: str) -> Fault:
     return replicated(
         name,
-        "a member of the database that returns waits for an operator (the cluster is paused)",
+        "Patroni is paused, so a recovered member needs a manual start",
         requirement,
         {"pause": True},
     )
 
 
-def failover_slow() -> Fault:
-    """A lost primary is replaced after its budget only."""
+def _failover_slow() -> Fault:
     return replicated(
         "database-failover-slow",
-        "a lost primary is replaced only after two minutes",
+        "failover takes two minutes",
         "DB-SURV-002",
         {"ttl": 120},
     )
 
 
-def acknowledged_alone() -> Fault:
-    """Writes are acknowledged before another region has them: those of the last seconds are lost with the region."""
+def _acknowledges_unreplicated() -> Fault:
     return replicated(
         "database-acknowledges-unreplicated",
-        "writes are acknowledged before another region has them, and are lost with their region",
+        "writes are acknowledged before replication and are lost with their region",
         "DB-SURV-005",
         {"synchronous_mode": False, "synchronous_mode_strict": False},
     )
 
 
-def acknowledged_unwritten() -> Fault:
-    """Writes are acknowledged before they are on a disk anywhere: those of the last moments are lost with a process."""
+def _acknowledges_unwritten() -> Fault:
     user = "root"
     return database_fault(
         "database-acknowledges-unwritten",
-        "writes are acknowledged before they are written anywhere (synchronous_commit is off)",
+        "writes are acknowledged before the WAL is flushed (synchronous_commit is off)",
         "DB-SURV-005",
         Statements(
             "",
@@ -131,22 +126,21 @@ def acknowledged_unwritten() -> Fault:
     )
 
 
-def split_brain(name: str, requirement: str) -> Fault:
-    """A primary that nobody can reach goes on as if it were the only one."""
+def _split_brain(name: str, requirement: str) -> Fault:
     return replicated(
         name,
-        "a primary that is cut off goes on acknowledging writes by itself",
+        "a partitioned primary keeps acknowledging writes",
         requirement,
         {"pause": True, "synchronous_mode": False, "synchronous_mode_strict": False},
     )
 
 
-def no_grace(lab: LabTopology) -> Fault:
-    """Pods are killed before they can end; in every region, since nobody knows which will have the primary."""
+def _no_grace_period(lab: LabTopology) -> Fault:
+    """Remove the grace period in every region, because any of them may host the primary."""
     plan = database_of(lab.plan)
     template = {"spec": {"terminationGracePeriodSeconds": 0}}
 
-    def given_none(control: Control) -> bool:
+    def rolled_out(control: Control) -> bool:
         return all(
             object_says(
                 region.name,
@@ -159,21 +153,20 @@ def no_grace(lab: LabTopology) -> Fault:
 
     return database_fault(
         "database-no-grace-period",
-        "database pods are killed before they can end",
+        "database pods have no termination grace period",
         "DB-SURV-013",
         *(
             Patch(region.name, stateful_set_path(plan, region), {"spec": {"template": template}})
             for region in lab.regions
         ),
-        confirm=given_none,
+        confirm=rolled_out,
     )
 
 
-def failures_propagate(region: LabRegion, other: LabRegion) -> Fault:
-    """A script ends one region's member when it does not reach another's."""
+def _failures_propagate(region: LabRegion, other: LabRegion) -> Fault:
     return database_fault(
         "database-failures-propagate",
-        f"the database of {region.name} is ended when that of {other.name} is out of reach",
+        f"the database member in {region.name} is killed when the one in {other.name} is unreachable",
         "DB-SURV-010",
         EndsWithOthers(region.name, other.name),
         confirm=lambda control: (
@@ -187,24 +180,22 @@ def failures_propagate(region: LabRegion, other: LabRegion) -> Fault:
     )
 
 
-def drops_without_control_plane(lab: LabTopology) -> Fault:
-    """Nodes forward nothing while their region's API server does not answer."""
+def _depends_on_api_server(lab: LabTopology) -> Fault:
     return _forwards_only_while_served(
         lab,
         "database-depends-on-api-server",
-        "nodes forward nothing while their API server is away",
+        "nodes stop forwarding while their API server is down",
         "DB-SURV-008",
         lambda region: ([node for node in region.nodes if node.is_control_plane], API_SERVER_PORT),
     )
 
 
-def routing_takes_data_along(lab: LabTopology) -> Fault:
-    """Nodes forward nothing while their region's part of the mesh's control plane is away, and for a while after."""
+def _depends_on_mesh_control_plane(lab: LabTopology) -> Fault:
     calico = lab.plan.cni is Cni.CALICO_BGP
     return _forwards_only_while_served(
         lab,
         "database-depends-on-mesh-control-plane",
-        "nodes forward nothing while the mesh's control plane restarts in their region, nor soon after",
+        "nodes stop forwarding during a restart of their region's mesh control plane and for 5 s afterwards",
         "DB-SURV-009",
         lambda region: (
             [node for node in region.nodes if node.is_reflector or not calico],
@@ -222,7 +213,7 @@ def _forwards_only_while_served(
     watched: Callable[[LabRegion], tuple[Sequence[LabNode], int]],
     settled: timedelta = timedelta(0),
 ) -> Fault:
-    """Nodes of every region that watch those nodes of it at that port: outages are made where the primary is then."""
+    """Run the watchdog in every region, because outages target the region of the current primary."""
     steps = []
     for region in lab.regions:
         nodes, port = watched(region)
@@ -238,14 +229,13 @@ def _forwards_only_while_served(
     )
 
 
-def clients_kept_at_home(lab: LabTopology) -> Fault:
-    """Clients of the primary's region reach its own database alone."""
+def _client_failover_blocked(lab: LabTopology) -> Fault:
     nodes = {region.name: tuple(place(node) for node in region.nodes) for region in lab.regions}
     return database_fault(
         "database-client-failover-blocked",
         "clients of the primary's region cannot connect to the databases of other regions",
         "DB-SURV-014",
         ClientsKeptAtHome(nodes),
-        confirm=lambda control: any(table_is_loaded(there)(control) for there, *_ in nodes.values()),
+        confirm=lambda control: any(table_is_loaded(location)(control) for location, *_ in nodes.values()),
         layer=Layer.POLICY,
     )

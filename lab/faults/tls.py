@@ -1,8 +1,8 @@
-"""Faults of certificates, keys and entrances of the database: each function makes one, for the lab it is told."""
+"""Database TLS faults (SEC-TLS): certificates, private keys and client authentication."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
@@ -25,11 +25,9 @@ from lab.faults.steps.database import (
     in_container,
     issue,
 )
-from lab.faults.steps.database_client import pod_place, primary_region, rows_of, run_sql
-from lab.faults.steps.objects import SecretChanged, object_is_gone, secret_values
+from lab.faults.steps.database_client import primary_region, rows_of, run_sql
+from lab.faults.steps.objects import SecretChanged, Values, object_is_gone, secret_values
 from lab.topology import LabRegion, LabTopology
-
-Values = Mapping[str, bytes]
 
 WITHOUT_LOGINS = frozenset(
     {
@@ -47,40 +45,39 @@ WITHOUT_LOGINS = frozenset(
         "NET-MTU-010",
     }
 )
-"""What cannot be asked where root cannot log in in one region."""
+"""Affected when root cannot log in to the database in one region."""
 
 
 def faults(lab: LabTopology) -> tuple[Fault, ...]:
-    """All of them."""
+    """Return the TLS faults for a lab."""
     first, second, *_ = lab.regions
     plan = database_of(lab.plan)
     return (
-        plaintext_accepted(first),
-        plain_console(lab, first),
-        another_authority(plan, second),
-        planned_name_missing(lab, second),
-        advertised_name_missing(lab, second),
-        certificate_of_all_regions(lab, first, second),
-        wrong_common_name(lab, second),
-        certificate_cannot_be_client(lab, second),
-        authority_key_in_secret(plan, first),
-        client_secret_missing(plan, second),
-        key_for_everybody(plan, first),
-        root_key_mounted(plan, first),
-        certificate_expired(plan, second),
-        expired_certificate_served(lab, second),
-        certificate_ends_soon(plan, first),
-        anybody_logs_in(second),
-        demonstration_user(),
-        foreign_nodes_let_in(second),
+        _plaintext_accepted(first),
+        _plain_console(lab, first),
+        _ca_differs(plan, second),
+        _planned_name_missing(lab, second),
+        _advertised_name_missing(lab, second),
+        _certificate_of_all_regions(lab, first, second),
+        _wrong_common_name(lab, second),
+        _client_auth_missing(lab, second),
+        _ca_key_in_secret(plan, first),
+        _client_secret_missing(plan, second),
+        _key_world_readable(plan, first),
+        _root_key_mounted(plan, first),
+        _extra_certificate(plan, second, "tls-certificate-expired", "expired yesterday", -1),
+        _expired_certificate_served(lab, second),
+        _extra_certificate(plan, first, "tls-certificate-expires-soon", "expires in five days", 5),
+        _root_without_credentials(second),
+        _demonstration_user(),
+        _node_certificates_unverified(second),
     )
 
 
-def plaintext_accepted(region: LabRegion) -> Fault:
-    """Root may log in without TLS."""
+def _plaintext_accepted(region: LabRegion) -> Fault:
     return database_fault(
         "tls-plaintext-accepted",
-        f"the database of {region.name} takes logins without TLS",
+        f"the database in {region.name} accepts logins without TLS",
         "SEC-TLS-001",
         access_rules(region.name, "hostnossl all root all trust"),
         confirm=has_rule(region.name, "hostnossl", "trust"),
@@ -88,32 +85,25 @@ def plaintext_accepted(region: LabRegion) -> Fault:
     )
 
 
-def plain_console(lab: LabTopology, region: LabRegion) -> Fault:
-    """Other regions see the console without TLS."""
-    others = tuple(str(other.plan.pod_cidr) for other in lab.regions if other is not region)
-    plan = database_of(lab.plan)
+def _plain_console(lab: LabTopology, region: LabRegion) -> Fault:
+    remote_cidrs = tuple(str(other.plan.pod_cidr) for other in lab.regions if other is not region)
+    console = PlainConsole(region.name, remote_cidrs)
     return database_fault(
         "tls-plain-console",
-        f"the console of {region.name}'s database answers other regions in the clear",
+        f"the database console in {region.name} serves plain HTTP to other regions",
         "SEC-TLS-002",
-        PlainConsole(region.name, others),
-        confirm=lambda control: (
-            control.run(
-                pod_place(plan, region.name), ["nft", "list", "table", "ip", "planted_console"], check=False
-            ).code
-            == 0
-        ),
+        console,
+        confirm=console.is_active,
         follows=frozenset({"SEC-TLS-005", "DB-FORM-001", "DB-FORM-010", "DB-FORM-019"}),
         layer=Layer.TLS,
     )
 
 
-def another_authority(plan: DatabasePlan, region: LabRegion) -> Fault:
-    """One region's Secret holds another authority's certificate."""
+def _ca_differs(plan: DatabasePlan, region: LabRegion) -> Fault:
     path = _secret(plan, region, plan.node_secret)
     return database_fault(
         "tls-ca-differs",
-        f"the nodes of {region.name} are told to trust another authority",
+        f"the node Secret in {region.name} has a different CA",
         "SEC-TLS-003",
         SecretChanged(region.name, path, lambda _old, _c: {"ca.crt": foreign_authority("other").certificate}),
         confirm=_differs(region, path, _secret(plan, region, plan.client_secret), "ca.crt"),
@@ -121,35 +111,32 @@ def another_authority(plan: DatabasePlan, region: LabRegion) -> Fault:
     )
 
 
-def planned_name_missing(lab: LabTopology, region: LabRegion) -> Fault:
-    """The region's certificate lacks the name of the Service that clients use."""
+def _planned_name_missing(lab: LabTopology, region: LabRegion) -> Fault:
     plan = database_of(lab.plan)
     names = [name for name in planned_names(lab.plan, region.name) if name != plan.public_service]
     return _reissued(
         plan,
         region,
         "tls-planned-name-missing",
-        f"the certificate of {region.name} was issued without the name {plan.public_service}",
+        f"the node certificate in {region.name} lacks the SAN {plan.public_service}",
         "SEC-TLS-004",
         lambda control: issue(control, "node", names),
     )
 
 
-def advertised_name_missing(lab: LabTopology, region: LabRegion) -> Fault:
-    """What the region's member serves is not valid for the name that it advertises."""
+def _advertised_name_missing(lab: LabTopology, region: LabRegion) -> Fault:
     names = [name for name in planned_names(lab.plan, region.name) if not name.startswith("*.")]
     return _served(
         region,
         "tls-advertised-name-missing",
-        f"the database of {region.name} serves a certificate without the names of its pods",
+        f"the database in {region.name} serves a certificate without SANs for its pods",
         "SEC-TLS-005",
         lambda control: issue(control, "node", names),
         follows=frozenset({"SEC-TLS-004", "SEC-TLS-006", *WITHOUT_LOGINS}),
     )
 
 
-def expired_certificate_served(lab: LabTopology, region: LabRegion) -> Fault:
-    """The region's member serves a certificate that ended yesterday, while its Secret has a good one."""
+def _expired_certificate_served(lab: LabTopology, region: LabRegion) -> Fault:
     return _served(
         region,
         "tls-expired-certificate-served",
@@ -160,46 +147,43 @@ def expired_certificate_served(lab: LabTopology, region: LabRegion) -> Fault:
     )
 
 
-def certificate_of_all_regions(lab: LabTopology, region: LabRegion, other: LabRegion) -> Fault:
-    """One certificate is valid for the names of two regions."""
+def _certificate_of_all_regions(lab: LabTopology, region: LabRegion, other: LabRegion) -> Fault:
     names = dict.fromkeys([*planned_names(lab.plan, region.name), *planned_names(lab.plan, other.name)])
     return _reissued(
         database_of(lab.plan),
         region,
         "tls-certificate-of-all-regions",
-        f"the certificate of {region.name} is valid for the pods of {other.name}, too",
+        f"the node certificate in {region.name} is also valid for the pods in {other.name}",
         "SEC-TLS-006",
         lambda control: issue(control, "node", names),
     )
 
 
-def wrong_common_name(lab: LabTopology, region: LabRegion) -> Fault:
-    """The node certificate is for somebody else."""
+def _wrong_common_name(lab: LabTopology, region: LabRegion) -> Fault:
     return _reissued(
         database_of(lab.plan),
         region,
         "tls-wrong-common-name",
-        f"the certificate of {region.name} was issued for `cockroachdb` instead of `node`",
+        f"the node certificate in {region.name} has the CN `cockroachdb` instead of `node`",
         "SEC-TLS-007",
         lambda control: issue(control, "cockroachdb", planned_names(lab.plan, region.name)),
     )
 
 
-def certificate_cannot_be_client(lab: LabTopology, region: LabRegion) -> Fault:
-    """The node certificate serves, but may not be a client: nodes connect to each other."""
+def _client_auth_missing(lab: LabTopology, region: LabRegion) -> Fault:
+    """Omit the clientAuth usage, which nodes need for mTLS with their peers."""
     usages = (ExtendedKeyUsageOID.SERVER_AUTH,)
     return _reissued(
         database_of(lab.plan),
         region,
         "tls-usage-missing",
-        f"the certificate of {region.name} was issued for servers only",
+        f"the node certificate in {region.name} lacks the clientAuth extended key usage",
         "SEC-TLS-007",
         lambda control: issue(control, "node", planned_names(lab.plan, region.name), usages=usages),
     )
 
 
-def authority_key_in_secret(plan: DatabasePlan, region: LabRegion) -> Fault:
-    """The folder that a Secret was made from had the authority's key in it."""
+def _ca_key_in_secret(plan: DatabasePlan, region: LabRegion) -> Fault:
     path = _secret(plan, region, plan.client_secret)
 
     def with_key(_old: Values, control: Control) -> Values:
@@ -207,7 +191,7 @@ def authority_key_in_secret(plan: DatabasePlan, region: LabRegion) -> Fault:
 
     return database_fault(
         "tls-ca-key-in-secret",
-        f"the authority's private key is in a Secret of {region.name}",
+        f"a Secret in {region.name} contains the CA private key",
         "SEC-TLS-008",
         SecretChanged(region.name, path, with_key),
         confirm=lambda control: "ca.key" in secret_values(control, region.name, path),
@@ -215,8 +199,7 @@ def authority_key_in_secret(plan: DatabasePlan, region: LabRegion) -> Fault:
     )
 
 
-def client_secret_missing(plan: DatabasePlan, region: LabRegion) -> Fault:
-    """Nobody made the client's Secret in one region."""
+def _client_secret_missing(plan: DatabasePlan, region: LabRegion) -> Fault:
     path = _secret(plan, region, plan.client_secret)
     return database_fault(
         "tls-client-secret-missing",
@@ -228,12 +211,11 @@ def client_secret_missing(plan: DatabasePlan, region: LabRegion) -> Fault:
     )
 
 
-def key_for_everybody(plan: DatabasePlan, region: LabRegion) -> Fault:
-    """The mounted key of the node can be read by everybody in the pod."""
+def _key_world_readable(plan: DatabasePlan, region: LabRegion) -> Fault:
     key = f"{plan.certificate_folder}/node.key"
     return database_fault(
         "tls-key-world-readable",
-        f"the key in the database pod of {region.name} can be read by everybody there",
+        f"the node key in the database pod in {region.name} is world-readable",
         "SEC-TLS-010",
         in_container(region.name, f"chmod 0444 {key}", f"chmod 0400 {key}"),
         confirm=ends_well(region.name, f"test $(stat -L -c %a {key}) = 444"),
@@ -241,15 +223,14 @@ def key_for_everybody(plan: DatabasePlan, region: LabRegion) -> Fault:
     )
 
 
-def root_key_mounted(plan: DatabasePlan, region: LabRegion) -> Fault:
-    """The nodes' certificates came with root's key, as a guide has it."""
+def _root_key_mounted(plan: DatabasePlan, region: LabRegion) -> Fault:
     path = f"{plan.certificate_folder}/client.root.key"
     key = MemberFile(
         region.name, path, lambda control, _old: (control.pki / "database" / "root-key.pem").read_text(), mode=0o400
     )
     return database_fault(
         "tls-root-key-mounted",
-        f"the database pod of {region.name} carries the key by which root logs in",
+        f"the database pod in {region.name} has the client key of root",
         "SEC-TLS-011",
         key,
         confirm=lambda control: (
@@ -260,21 +241,10 @@ def root_key_mounted(plan: DatabasePlan, region: LabRegion) -> Fault:
     )
 
 
-def certificate_expired(plan: DatabasePlan, region: LabRegion) -> Fault:
-    """The console's own certificate has expired."""
-    return _extra_certificate(plan, region, "tls-certificate-expired", "expired yesterday", -1)
-
-
-def certificate_ends_soon(plan: DatabasePlan, region: LabRegion) -> Fault:
-    """The console's own certificate ends within the planned time ahead."""
-    return _extra_certificate(plan, region, "tls-certificate-expires-soon", "ends in five days", 5)
-
-
-def anybody_logs_in(region: LabRegion) -> Fault:
-    """Root logs in without certificate or password."""
+def _root_without_credentials(region: LabRegion) -> Fault:
     return database_fault(
         "tls-root-without-credentials",
-        f"the database of {region.name} believes everybody who says he is root",
+        f"the database in {region.name} accepts root without a certificate or password",
         "SEC-TLS-013",
         access_rules(region.name, "hostssl all root all trust"),
         confirm=has_rule(region.name, "hostssl", "trust"),
@@ -282,39 +252,37 @@ def anybody_logs_in(region: LabRegion) -> Fault:
     )
 
 
-def demonstration_user() -> Fault:
-    """The user of a guide is there, with the guide's password."""
+def _demonstration_user() -> Fault:
     rule = "hostssl all craig all scram-sha-256"
-    kept = "CREATE TABLE planted_rules AS SELECT pg_read_file('pg_hba.conf') AS text"
+    backup = "CREATE TABLE planted_rules AS SELECT pg_read_file('pg_hba.conf') AS text"
     write = (
         "COPY (SELECT unnest(string_to_array({before}(SELECT text FROM planted_rules), E'\\n'))) "
         "TO PROGRAM 'cat > pg_hba.conf'"
     )
-    there = (
+    query = (
         "SELECT EXISTS (SELECT FROM pg_authid WHERE rolname = 'craig' AND rolcanlogin AND rolpassword IS NOT NULL) "
         "AND EXISTS (SELECT FROM pg_hba_file_rules WHERE 'craig' = ANY (user_name))"
     )
     return database_fault(
         "tls-demonstration-user",
-        "a user of a guide was made, with the password that the guide prints",
+        "a tutorial user exists with its published password",
         "SEC-TLS-014",
         Statements(
             "",
             (
                 "CREATE ROLE craig LOGIN PASSWORD 'cockroach'",
-                kept,
+                backup,
                 write.format(before=f"E'{rule}\\n' || "),
                 RELOAD,
             ),
             (write.format(before=""), RELOAD, "DROP TABLE planted_rules", "DROP ROLE craig"),
         ),
-        confirm=lambda control: rows_of(run_sql(control, primary_region(control), there)) == [[True]],
+        confirm=lambda control: rows_of(run_sql(control, primary_region(control), query)) == [[True]],
         layer=Layer.HYGIENE,
     )
 
 
-def foreign_nodes_let_in(region: LabRegion) -> Fault:
-    """A member asks nobody for a certificate and lets whoever calls himself a node follow it."""
+def _node_certificates_unverified(region: LabRegion) -> Fault:
     rules = "\n".join(
         [
             "local all root peer map=local",
@@ -326,7 +294,7 @@ def foreign_nodes_let_in(region: LabRegion) -> Fault:
     )
     return database_fault(
         "tls-node-certificates-unverified",
-        f"the database of {region.name} verifies no certificate of a node",
+        f"the database in {region.name} does not verify node certificates",
         "SEC-TLS-015",
         MemberFile(region.name, "pg_hba.conf", lambda _control, _old: rules + "\n"),
         Statements(
@@ -349,27 +317,27 @@ def _served(
     *,
     follows: frozenset[str],
 ) -> Fault:
-    """Another certificate and key that the region's member serves; its Secret stays as it is."""
+    """Replace the certificate that a member serves, leaving its Secret unchanged."""
     issued: dict[str, Issued] = {}
 
     def text(part: str) -> Callable[[Control, str | None], str]:
-        def of_pair(control: Control, _old: str | None) -> str:
+        def read_pem(control: Control, _old: str | None) -> str:
             pair = issued.setdefault("pair", make(control))
             return (pair.certificate if part == "certificate" else pair.key).decode()
 
-        return of_pair
+        return read_pem
 
     folder = "/cockroach/cockroach-data"
     settings = {"ssl_key_file": f"{folder}/served.key", "ssl_cert_file": f"{folder}/served.crt"}
-    breaking = tuple(f"ALTER SYSTEM SET {setting} = '{value}'" for setting, value in settings.items())
-    mending = tuple(f"ALTER SYSTEM RESET {setting}" for setting in settings)
+    inject = tuple(f"ALTER SYSTEM SET {setting} = '{value}'" for setting, value in settings.items())
+    revert = tuple(f"ALTER SYSTEM RESET {setting}" for setting in settings)
     return database_fault(
         name,
         summary,
         requirement,
         MemberFile(region.name, settings["ssl_key_file"], text("key")),
         MemberFile(region.name, settings["ssl_cert_file"], text("certificate")),
-        Statements(region.name, (*breaking, RELOAD), (*mending, RELOAD)),
+        Statements(region.name, (*inject, RELOAD), (*revert, RELOAD)),
         confirm=lambda control: (
             rows_of(run_sql(control, region.name, "SHOW ssl_cert_file")) == [[settings["ssl_cert_file"]]]
         ),
@@ -386,7 +354,7 @@ def _reissued(
     requirement: str,
     make: Callable[[Control], Issued],
 ) -> Fault:
-    """Another certificate and key in the Secret of a region's nodes; what runs goes on with the old ones."""
+    """Replace the certificate in the node Secret. Running members keep serving the previous one."""
     path = _secret(plan, region, plan.node_secret)
 
     def change(_old: Values, control: Control) -> Values:
@@ -407,7 +375,7 @@ def _reissued(
     )
 
 
-def _extra_certificate(plan: DatabasePlan, region: LabRegion, name: str, words: str, days: int) -> Fault:
+def _extra_certificate(plan: DatabasePlan, region: LabRegion, name: str, expiry: str, days: int) -> Fault:
     path = _secret(plan, region, plan.node_secret)
 
     def change(_old: Values, control: Control) -> Values:
@@ -415,7 +383,7 @@ def _extra_certificate(plan: DatabasePlan, region: LabRegion, name: str, words: 
 
     return database_fault(
         name,
-        f"the console's certificate in {region.name} {words}",
+        f"the console's certificate in {region.name} {expiry}",
         "SEC-TLS-012",
         SecretChanged(region.name, path, change),
         confirm=lambda control: "ui.crt" in secret_values(control, region.name, path),
@@ -429,7 +397,7 @@ def _secret(plan: DatabasePlan, region: LabRegion, name: str) -> str:
 
 def _differs(region: LabRegion, path: str, other: str, key: str) -> Confirm:
     def confirm(control: Control) -> bool:
-        one, two = (secret_values(control, region.name, each).get(key) for each in (path, other))
-        return one != two
+        first, second = (secret_values(control, region.name, secret).get(key) for secret in (path, other))
+        return first != second
 
     return confirm

@@ -2,7 +2,7 @@
 
 See docs/internals/api-failure-sweep.md.
 
-Exit code: 0 when no verdict flipped, 1 otherwise, 2 for a mistake in the arguments, 130 when interrupted.
+Exit code: 0 when no verdict flipped, 1 otherwise, 2 for a usage error, 130 when interrupted.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def record(profile: str, folders: dict[str, Path], options: argparse.Namespace) 
 
 
 def _plant(fault: Fault, lab: TrialLab) -> None:
-    """One fault can mask another. That narrows the sweep and does not invalidate it."""
+    """Plant a fault. Only warn if another fault masks it, which narrows the sweep but does not invalidate it."""
     try:
         Planted(fault, lab.control).apply()
         wait_for(partial(fault.confirm, lab.control), CONFIRM_WITHIN, "its effect")
@@ -81,7 +81,7 @@ def _sweep(job: tuple[Path, str], sample: int | None) -> dict[str, Any]:
 
 
 def _jobs(root: Path, options: argparse.Namespace) -> list[tuple[Path, str]]:
-    """Record what is not in `root` yet; returns each recording's folder with each family to sweep."""
+    """Create the missing recordings and return the (recording directory, family) pairs to sweep."""
     jobs = []
     for profile in options.profile or CATALOGUES:
         folders = {state: root / f"{profile}-{state}" for state in STATES if options.state in (None, state)}
@@ -96,10 +96,10 @@ def _jobs(root: Path, options: argparse.Namespace) -> list[tuple[Path, str]]:
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="sweep", description=__doc__)
     add = parser.add_argument
-    add("--profile", action="append", choices=sorted(CATALOGUES), help="only this one; repeatable")
+    add("--profile", action="append", choices=sorted(CATALOGUES), help="only this profile; repeatable")
     add("--state", choices=STATES, help="only the healthy or only the broken lab")
     add("--fault", action="append", metavar="NAME", help="break the lab with this instead of faults.yaml; repeatable")
-    add("--requirement", action="append", default=[], metavar="ID", help="record only this one, or area; repeatable")
+    add("--requirement", action="append", default=[], metavar="ID", help="record only this id or area; repeatable")
     add("--family", action="append", metavar="NAME", help="sweep only this family of facts; repeatable")
     add("--no-database", dest="database", action="store_false", help="use labs without a database")
     add("--sample", type=int, metavar="N", help="at most N points per family and recording")
@@ -109,7 +109,7 @@ def _options() -> argparse.Namespace:
     options = parser.parse_args()
     known = {fault.name for catalogue in CATALOGUES.values() for fault in catalogue()}
     if unknown := sorted(set(options.fault or FAULTS) - known):
-        parser.error(f"no fault {', '.join(unknown)}; `tools/prove.py --list` shows those there are")
+        parser.error(f"unknown fault {', '.join(unknown)}; see `tools/prove.py --list`")
     return options
 
 

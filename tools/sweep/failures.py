@@ -1,4 +1,4 @@
-"""The ways in which a request fails. Each maps the real response to the one that the caller gets instead."""
+"""Failure modes of API and exec requests. Each maps the real response to a failed one."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ Failure: TypeAlias = Callable[[Any], Any]
 INJECTED = "injected failure"
 SIGKILLED = 137
 REPEAT = "error-on-repeat"
-"""The failure that spares the first occurrence of a request."""
+"""The failure mode that affects only repetitions of a request."""
 
 
 def _cut(keep: Callable[[Any], Any], exit_code: int | None = None) -> Failure:
     """Deliver part of the body or of standard output; the status stays unless `exit_code` is given."""
 
-    def cut(response: Any) -> Any:
+    def truncate(response: Any) -> Any:
         if isinstance(response, Completed):
             return replace(response, stdout=keep(response.stdout), exit_code=exit_code or response.exit_code)
         return response if isinstance(response, Exception) else keep(response)
 
-    return cut
+    return truncate
 
 
 def _half(data: Any) -> Any:
@@ -38,7 +38,7 @@ def _half(data: Any) -> Any:
 
 
 def _operations_fail(response: Any) -> Any:
-    """What the agent reports when its operations raise OSError, for example EMFILE."""
+    """Return the agent's response for operations that raise OSError, such as EMFILE."""
     if isinstance(response, Exception) or response.exit_code:
         return response
     result = read_result("", response)
@@ -47,19 +47,19 @@ def _operations_fail(response: Any) -> Any:
 
 
 def _command_fails(name: str, response: Any) -> Any:
-    """One of the commands that `probes.observers.cilium.api.ask_agent` batches into one exec ends with an error."""
+    """Fail one of the commands that `probes.observers.cilium.api` batches into one exec."""
     if isinstance(response, Exception):
         return response
-    answer = rf"(?s)(\x1e{re.escape(name)}\n).*?\n\x1e=[^\x1e]*".encode()
-    return replace(response, stdout=re.sub(answer, f"\\1\n\x1e=1 {INJECTED}\n".encode(), response.stdout))
+    pattern = rf"(?s)(\x1e{re.escape(name)}\n).*?\n\x1e=[^\x1e]*".encode()
+    return replace(response, stdout=re.sub(pattern, f"\\1\n\x1e=1 {INJECTED}\n".encode(), response.stdout))
 
 
 def _stream_breaks(stream: Any) -> Any:
-    """The stream is reset after ten frames."""
-    receive, left = stream.receive, iter(range(10))
+    """Reset the stream after ten frames."""
+    receive, remaining = stream.receive, iter(range(10))
 
     def limited(deadline: float) -> Any:
-        if next(left, None) is None:
+        if next(remaining, None) is None:
             raise ExecFailed(INJECTED)
         return receive(deadline)
 
@@ -92,6 +92,6 @@ _BY_KIND: Mapping[str, Mapping[str, Failure]] = {
 
 
 def failures_of(kind: str, content: str) -> dict[str, Failure]:
-    """The failures of a request of that kind and content, by name."""
+    """Return the failure modes of a request by name."""
     batched = re.findall(r"^query (\S+)", content, re.MULTILINE)
     return {**_BY_KIND[kind], **{f"{name}-fails": partial(_command_fails, name) for name in batched}}

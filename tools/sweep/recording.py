@@ -38,7 +38,7 @@ class Recording:
     """One run of the suites.
 
     Attributes:
-        checks: those that applied, as (requirement, module, function).
+        checks: the applicable checks, as (requirement, module, function).
         facts: by family, as observed.
         responses: by family.
         live: facts per point, for a family that uses streams: TLS cannot be replayed, so failures are injected live.
@@ -94,7 +94,7 @@ def pytest_collection_modifyitems(items: list[Any]) -> None:
 
 
 def pytest_runtest_call(item: Any) -> None:
-    """Note a check that applies to this environment."""
+    """Record a check that applies to this environment."""
     module = ".".join(item.path.relative_to(item.config.rootpath).with_suffix("").parts)
     item.config.stash[_RECORDING].checks.append((requirement_of(item), module, item.name))
 
@@ -124,7 +124,7 @@ def pytest_runtestloop(session: pytest.Session) -> Generator[None, object, objec
 
 
 def _detached(fleet: Fleet, folder: Path) -> Fleet:
-    """The fleet with copies of the kubeconfigs and certificates that observers read, so that the lab can end."""
+    """Return the fleet with copies of its kubeconfigs and certificates, so that replays outlive the lab."""
     text = to_json(fleet)
     for number, path in enumerate(set(re.findall(rf'"({re.escape(str(fleet.state_dir))}/[^"]+)"', text))):
         if Path(path).is_file():

@@ -1,4 +1,4 @@
-"""Replays the observers of a recording with one request failing at a time, and compares the verdicts."""
+"""Replay recorded observers with one failing request at a time, and compare the verdicts."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tools.sweep.transport import Point, Request, Transport
 
 
 class Judged(NamedTuple):
-    """What a check concluded, why, over how many things, and the families that it read."""
+    """A check's outcome, reason, number of examined objects, and the fact families that it read."""
 
     outcome: Outcome
     reason: str
@@ -64,7 +64,7 @@ class _Facts:
 
 
 def judge(check: tuple[str, str, str], plan: Plan, families: Mapping[str, Any]) -> Judged:
-    """Call a check without pytest. As in a run, its first verdict other than met stands."""
+    """Call a check without pytest. As in a run, the first verdict other than met is the result."""
     function = getattr(import_module(check[1]), check[2])
     facts = _Facts(families)
     verdicts: list[Verdict] = []
@@ -81,17 +81,17 @@ def judge(check: tuple[str, str, str], plan: Plan, families: Mapping[str, Any]) 
 def is_flip(before: Judged, after: Judged, failure: str) -> bool:
     """A failed request may only make a verdict inconclusive; a missing permission may also make it not tested.
 
-    Staying met over fewer things counts as a flip: a violation among the others would have been hidden.
+    Staying met over fewer objects counts as a flip: a violation among the others would have been hidden.
     """
     if after.outcome is before.outcome:
         return after.outcome is Outcome.MET and after.examined < before.examined
     return after.outcome is not Outcome.INCONCLUSIVE and (failure, after.outcome) != ("forbidden", Outcome.NOT_TESTED)
 
 
-def points_of(seen: Counter[Request], sample: int | None) -> list[Point]:
-    """Every request with every failure, or a sample of that size in which as many requests as possible occur."""
+def points_of(counts: Counter[Request], sample: int | None) -> list[Point]:
+    """Return all (request, failure) pairs, or a sample that covers as many requests as possible."""
     random, ranked = Random(0), []
-    for request, count in seen.items():
+    for request, count in counts.items():
         names = [name for name in request.failures if name != REPEAT or count > 1]
         ranks = random.sample(range(len(names)), len(names))
         ranked += [(rank + random.random(), Point(request, name)) for rank, name in zip(ranks, names, strict=True)]
@@ -125,7 +125,7 @@ def sweep(recording: Recording, family: str, sample: int | None = None) -> Resul
 def _observations(
     recording: Recording, family: str, result: Result, sample: int | None
 ) -> Iterator[tuple[Point | None, Any]]:
-    """The facts at every point, which is counted in `result`; first those of a replay without a failure."""
+    """Yield the facts of a replay without a failure, then those of each point. Update the counts in `result`."""
     if live := recording.live.get(family):
         result.requests, result.points = len({point.request for point in live}), len(live)
         yield from live.items()

@@ -1,4 +1,4 @@
-"""Record and replay of what observers send to the Kubernetes API, to pods and to outposts.
+"""Record and replay observers' requests to the Kubernetes API, pods and external vantage points.
 
 Observers are concurrent and draw random names. Both are made repeatable by a *position*: the chain of call sites that
 leads from the observer, through every thread pool, to a request or a random token.
@@ -42,7 +42,7 @@ _TASK: ContextVar[tuple[Position, Counter[str]]] = ContextVar("task")
 
 
 class Request(NamedTuple):
-    """A distinct request: its kind ("api", "exec", ...), the cluster, pod or outpost, and what is sent."""
+    """A distinct request: its kind ("api", "exec", ...), its target cluster, pod or vantage point, and its content."""
 
     kind: str
     target: str
@@ -50,7 +50,7 @@ class Request(NamedTuple):
 
     @property
     def failures(self) -> dict[str, Failure]:
-        """The ways in which it can fail, by name."""
+        """The applicable failure modes by name."""
         return failures_of(self.kind, self.content)
 
     def __str__(self) -> str:
@@ -58,7 +58,7 @@ class Request(NamedTuple):
 
 
 class Point(NamedTuple):
-    """One request and the name of one way in which it fails."""
+    """An injection point: a request and the name of a failure mode."""
 
     request: Request
     failure: str
@@ -69,11 +69,11 @@ Responses: TypeAlias = dict[Request, dict[Position, Any]]
 
 @dataclass
 class Transport:
-    """Answers the requests of one run of an observer.
+    """Serves the requests of one run of an observer.
 
     Attributes:
-        responses: recorded so far; what is sent to the environment is added.
-        seed: of random tokens.
+        responses: recorded responses; live responses are added.
+        seed: the seed of random tokens.
         send: which requests go to the environment: "all", "new" (those not recorded) or "none".
         point: the request that fails, retries included.
         seen: how often each request was made.
@@ -110,7 +110,7 @@ class Transport:
             yield
 
     def respond(self, request: Request, send: Callable[[], Any]) -> Any:
-        """The response to a request, which `send` would get from the environment; raises it if it is an error."""
+        """Return the recorded, live or failed response to a request, or raise it if it is an exception."""
         request = request._replace(content=_VOLATILE.sub("", request.content))
         self.seen[request] += 1
         response = self._response(request, send)
@@ -121,9 +121,9 @@ class Transport:
         return response
 
     def _response(self, request: Request, send: Callable[[], Any]) -> Any:
-        position, known = _position(), self.responses.get(request)
-        if known and self.send != "all":
-            return known[max(reversed(known), key=lambda other: list(map(eq, other, position)))]  # the nearest
+        position, recorded = _position(), self.responses.get(request)
+        if recorded and self.send != "all":
+            return recorded[max(reversed(recorded), key=lambda other: list(map(eq, other, position)))]  # the nearest
         if self.send == "none":
             self.unrecorded.add(request)
             return request.failures["error"](None)
@@ -153,8 +153,8 @@ class Transport:
     def _exec(self, real: Any, cluster: Cluster, _namespace: str, pod: str, command: list[str], **options: Any) -> Any:
         return self.respond(_command(f"{cluster.region}/{pod}", command, **options), real)
 
-    def _outpost(self, real: Any, post: Any, command: list[str], **options: Any) -> Any:
-        return self.respond(_command(f"{post.region}/{post.name}", command, **options), real)
+    def _outpost(self, real: Any, host: Any, command: list[str], **options: Any) -> Any:
+        return self.respond(_command(f"{host.region}/{host.name}", command, **options), real)
 
     def _stream(self, real: Any, cluster: Cluster, *_: Any, **__: Any) -> Any:
         return self.respond(Request("stream", cluster.region, "port-forward to the database"), real)

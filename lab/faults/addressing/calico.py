@@ -1,4 +1,4 @@
-"""Faults of the addressing plan (NET-ADDR), on Calico."""
+"""Addressing faults on Calico (NET-ADDR): IP pools, IPAM blocks and service CIDRs."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def _pool(name: str, cidr: str) -> dict[str, Any]:
 
 
 def _claim(region: LabRegion, node: LabNode, block: IPv4Network) -> tuple[Create, Create]:
-    """A block that a node claims, as Calico would note it down."""
+    """Create the IPAMBlock and BlockAffinity that assign a block to a node."""
     return (
         Create(region.name, f"{CALICO}/ipamblocks", empty_block(node.name, block)),
         Create(region.name, f"{CALICO}/blockaffinities", block_affinity(node.name, block)),
@@ -38,15 +38,15 @@ def _claim(region: LabRegion, node: LabNode, block: IPv4Network) -> tuple[Create
 
 
 def _contested_block() -> Fault:
-    owner, rival = EAST.nodes[1], EAST.nodes[2]
-    claim = Create(EAST.name, f"{CALICO}/blockaffinities", block_affinity(rival.name, owner.block))
+    owner, claimant = EAST.nodes[1], EAST.nodes[2]
+    claim = Create(EAST.name, f"{CALICO}/blockaffinities", block_affinity(claimant.name, owner.block))
     return Fault(
         name="block-owned-twice",
-        summary=f"{rival.name} claims the block of {owner.name} as well, so both announce it",
+        summary=f"{claimant.name} also claims the block of {owner.name}, and both advertise it",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-010",
         steps=(claim,),
-        confirm=route_is_there(rival, owner.block),
+        confirm=route_is_there(claimant, owner.block),
         follows=MESH_PATHS
         | {"NET-POD-006", "NET-POD-008", "NET-ROUTE-008", "NET-ROUTE-009", "NET-ROUTE-010", "NET-ROUTE-016"}
         | {"NET-DNS-012"},
@@ -56,7 +56,7 @@ def _contested_block() -> Fault:
 FAULTS: tuple[Fault, ...] = (
     Fault(
         name="overlapping-pools",
-        summary=f"a pool of {OHIO.name} covers {_STRAY_POOL}, which is part of {EAST.name}'s range",
+        summary=f"a pool in {OHIO.name} covers {_STRAY_POOL}, part of the pod CIDR of {EAST.name}",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-003",
         steps=(Create(OHIO.name, f"{CALICO}/ippools", _pool("stray", _STRAY_POOL)),),
@@ -65,7 +65,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="service-cidrs-overlap",
-        summary=f"{OHIO.name} announces the service range of {EAST.name} in place of its own",
+        summary=f"{OHIO.name} advertises the service CIDR of {EAST.name} instead of its own",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-004",
         steps=(
@@ -81,7 +81,7 @@ FAULTS: tuple[Fault, ...] = (
             ("spec", "serviceClusterIPs"),
             [{"cidr": str(EAST.plan.service_cidr)}],
         ),
-        # Nobody has a route to the region's own services any more, its DNS among them.
+        # Other regions lose their route to this region's Services, including DNS.
         follows=REMOTE_NAMES
         | {"NET-ADDR-005", "NET-ROUTE-011", "NET-ROUTE-012", "NET-ROUTE-016", "NET-ROUTE-018", "NET-POD-008"},
     ),
@@ -96,7 +96,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="pod-outside-its-pool",
-        summary=f"a pod of {EAST.name} runs on {_OUTSIDE_ADDRESS}, an address of no pool",
+        summary=f"a pod in {EAST.name} has the IP {_OUTSIDE_ADDRESS}, outside all pools",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-006",
         steps=(
@@ -112,7 +112,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="block-from-remote-cidr",
-        summary=f"{WEST.nodes[3].name} owns a block of {EAST.name}'s range and announces it",
+        summary=f"{WEST.nodes[3].name} owns and advertises a block from the pod CIDR of {EAST.name}",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-009",
         steps=_claim(WEST, WEST.nodes[3], _FOREIGN_BLOCK),
@@ -122,7 +122,7 @@ FAULTS: tuple[Fault, ...] = (
     _contested_block(),
     Fault(
         name="wrong-block-size",
-        summary=f"{EAST.nodes[3].name} owns a /28 where blocks are /26",
+        summary=f"{EAST.nodes[3].name} owns a /28 block instead of a /26",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-011",
         steps=_claim(EAST, EAST.nodes[3], _SMALL_BLOCK),

@@ -1,4 +1,4 @@
-"""Faults of the addressing plan (NET-ADDR), on Cilium."""
+"""Addressing faults on Cilium (NET-ADDR): cluster pools, node pod CIDRs and ClusterIPs."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from lab.faults.steps.objects import PODS, Edited, object_says, stray_pod
 from lab.topology import LabNode, LabRegion
 
 _DEFAULT_RANGE_ADDRESS = "10.42.0.17"
-"""Of the range that k3s gives pods by itself."""
+"""In the default pod CIDR of k3s."""
 
 _COREDNS = f"{SYSTEM}/configmaps/coredns"
 _POOL = "cluster-pool-ipv4-cidr"
@@ -21,27 +21,25 @@ _FOREIGN_BLOCK = EASTUS.plan.pod_cidr[77 * 256]
 _SMALL_BLOCK = EASTUS.plan.pod_cidr[200 * 256]
 
 _UNKNOWN_BLOCK = frozenset({"NET-ROUTE-008", "NET-ROUTE-009", "NET-ROUTE-019", "NET-ROUTE-021"})
-"""A block that only the API knows of: no node has a route to it, no agent has it in its list."""
+"""Affected by a block that exists only in the API, not in any FIB or agent node list."""
 
 
-def _pool(region: LabRegion, further: object, name: str, summary: str, requirement: str, *follows: str) -> Fault:
-    """A region whose pool has one more range."""
-    ranges = f"{region.plan.pod_cidr} {further}"
+def _pool(region: LabRegion, cidr: object, name: str, summary: str, requirement: str, *follows: str) -> Fault:
+    cidrs = f"{region.plan.pod_cidr} {cidr}"
     return Fault(
         name=name,
         summary=summary,
         layer=Layer.ADDRESSING,
         requirement=requirement,
-        steps=(Patch(region.name, CONFIG, {"data": {_POOL: ranges}}),),
-        confirm=object_says(region.name, CONFIG, ("data", _POOL), ranges),
-        # Whose pods they are decides what is masqueraded.
+        steps=(Patch(region.name, CONFIG, {"data": {_POOL: cidrs}}),),
+        confirm=object_says(region.name, CONFIG, ("data", _POOL), cidrs),
+        # The pool determines which traffic is masqueraded.
         follows=frozenset(follows) | {"NET-ROUTE-014"},
     )
 
 
-def _block(node: LabNode, further: str, name: str, summary: str, requirement: str, *follows: str) -> Fault:
-    """A node that has been given one more block."""
-    blocks = [str(node.block), further]
+def _block(node: LabNode, cidr: str, name: str, summary: str, requirement: str, *follows: str) -> Fault:
+    blocks = [str(node.block), cidr]
     return Fault(
         name=name,
         summary=summary,
@@ -54,7 +52,7 @@ def _block(node: LabNode, further: str, name: str, summary: str, requirement: st
 
 
 def _forward_to_service(coredns: dict[str, Any]) -> dict[str, Any]:
-    """The Corefile with the addresses of the second region's nodes replaced by the address of its DNS service."""
+    """Return a patch that forwards the second region's zone to its DNS ClusterIP instead of its NodePorts."""
     nodes = " ".join(f"{node.address}:{WESTUS.dns_port}" for node in WESTUS.nodes)
     corefile = coredns["data"]["Corefile"]
     if nodes not in corefile:
@@ -67,14 +65,14 @@ FAULTS: tuple[Fault, ...] = (
         WESTUS,
         next(EASTUS.plan.pod_cidr.subnets()),
         "overlapping-pools",
-        f"the pool of {WESTUS.name} has half of {EASTUS.name}'s pod range in it",
+        f"the pool of {WESTUS.name} includes half of the pod CIDR of {EASTUS.name}",
         "NET-ADDR-003",
         "NET-ADDR-005",
         "NET-ADDR-009",
     ),
     Fault(
         name="dns-forwards-to-a-remote-service",
-        summary=f"DNS of {EASTUS.name} asks for names of {WESTUS.name} at a ClusterIP of that cluster",
+        summary=f"DNS in {EASTUS.name} forwards the zone of {WESTUS.name} to a ClusterIP of that cluster",
         layer=Layer.DNS,
         requirement="NET-ADDR-004",
         steps=(Edited(EASTUS.name, _COREDNS, _forward_to_service),),
@@ -90,7 +88,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="pod-in-default-cidr",
-        summary=f"a pod of {EASTUS.name} was started before the CNI and runs on {_DEFAULT_RANGE_ADDRESS}",
+        summary=f"a pod in {EASTUS.name} started before the CNI and has the IP {_DEFAULT_RANGE_ADDRESS}",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-006",
         steps=(
@@ -106,21 +104,21 @@ FAULTS: tuple[Fault, ...] = (
         EUROPE.nodes[2],
         f"{_FOREIGN_BLOCK}/24",
         "block-from-remote-cidr",
-        f"{EUROPE.nodes[2].name} was given a block of {EASTUS.name}'s range",
+        f"{EUROPE.nodes[2].name} owns a block from the pod CIDR of {EASTUS.name}",
         "NET-ADDR-009",
     ),
     _block(
         EASTUS.nodes[2],
         str(EASTUS.nodes[1].block),
         "block-owned-twice",
-        f"{EASTUS.nodes[2].name} was given the block of {EASTUS.nodes[1].name} as well",
+        f"{EASTUS.nodes[2].name} also owns the block of {EASTUS.nodes[1].name}",
         "NET-ADDR-010",
     ),
     _block(
         EASTUS.nodes[2],
         f"{_SMALL_BLOCK}/25",
         "wrong-block-size",
-        f"{EASTUS.nodes[2].name} was given a /25 where blocks are /24",
+        f"{EASTUS.nodes[2].name} owns a /25 block instead of a /24",
         "NET-ADDR-011",
     ),
 )

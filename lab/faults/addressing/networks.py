@@ -45,7 +45,7 @@ UNSEEN = MESH_PATHS | {
     "MESH-CP-016",
     "MESH-CP-017",
 }
-"""What cannot be told of a node on which no probe and no agent runs."""
+"""Affected by a node that runs neither a probe pod nor a CNI agent."""
 
 _NOBODY_THERE = UNSEEN | {
     "NET-ROUTE-005",
@@ -57,31 +57,30 @@ _NOBODY_THERE = UNSEEN | {
     "NET-UNDR-019",
     "NET-UNDR-020",
 }
-"""What cannot be seen, or gets no answer, where the API lists a node that does not exist."""
+"""Affected by a Node object that has no machine."""
 
 _STRAY_SUBNET = "10.99.1.1/24"
 _STRAY_NODE = "10.99.1.12"
 
 
 def faults(lab: LabTopology) -> tuple[Fault, ...]:
-    """The faults of this module for that lab."""
+    """Return the CNI-independent addressing faults."""
     first, second, third = lab.regions[:3]
     if lab.cni is Cni.CALICO_BGP:
         overlapped, node, follows = first, first.nodes[2], {"NET-ROUTE-005", "NET-ROUTE-011", "MESH-CP-016"}
     else:
         overlapped, node, follows = third, first.nodes[1], {"NET-ROUTE-007", "NET-ROUTE-019", "MESH-CP-012"}
     return (
-        networks_overlap(second, overlapped),
-        subnet_outside_its_network(third),
-        service_address_outside_range(first),
-        node_address_outside_subnet(node, frozenset({"NET-ROUTE-009", "NET-POD-005", "NET-POD-009", *follows})),
-        node_name_used_twice(second, first.nodes[1]),
-        node_too_many(third),
+        _vpcs_overlap(second, overlapped),
+        _subnet_outside_vpc(third),
+        _cluster_ip_outside_cidr(first),
+        _node_address_outside_subnet(node, frozenset({"NET-ROUTE-009", "NET-POD-005", "NET-POD-009", *follows})),
+        _node_name_used_twice(second, first.nodes[1]),
+        _unplanned_node(third),
     )
 
 
-def stray_node(name: str, address: object) -> dict[str, Any]:
-    """A node that has registered and is not Ready."""
+def _not_ready_node(name: str, address: object) -> dict[str, Any]:
     return {
         "apiVersion": "v1",
         "kind": "Node",
@@ -93,34 +92,33 @@ def stray_node(name: str, address: object) -> dict[str, Any]:
     }
 
 
-def networks_overlap(region: LabRegion, other: LabRegion) -> Fault:
-    """The region's network was made twice as large, and so took in the other's, its neighbour."""
+def _vpcs_overlap(region: LabRegion, other: LabRegion) -> Fault:
+    """Double the VPC CIDR of `region`. The CIDR of `other` must be the adjacent one."""
     router, planned = f"{region.name}/vpc", region.plan.network
-    assert planned is not None, "a lab's regions have networks"
-    wide = planned.supernet()
+    assert planned is not None, "every lab region has a VPC CIDR"
+    supernet = planned.supernet()
     return Fault(
         name="vpcs-overlap",
-        summary=f"the network of {region.name} was made so large that it covers that of {other.name}",
+        summary=f"the VPC CIDR of {region.name} contains that of {other.name}",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-001",
         steps=(
             Command(
                 router,
-                ("sh", "-c", f"ip route add blackhole {wide} && ip route del blackhole {planned}"),
-                ("sh", "-c", f"ip route add blackhole {planned} && ip route del blackhole {wide}"),
+                ("sh", "-c", f"ip route add blackhole {supernet} && ip route del blackhole {planned}"),
+                ("sh", "-c", f"ip route add blackhole {planned} && ip route del blackhole {supernet}"),
             ),
         ),
-        confirm=lambda control: str(wide) in control.run(router, ["ip", "route"]).out,
+        confirm=lambda control: str(supernet) in control.run(router, ["ip", "route"]).out,
         follows=frozenset({"NET-ADDR-002"}),
     )
 
 
-def subnet_outside_its_network(region: LabRegion) -> Fault:
-    """The region's router serves a further subnet."""
+def _subnet_outside_vpc(region: LabRegion) -> Fault:
     router = f"{region.name}/vpc"
     return Fault(
         name="subnet-outside-vpc",
-        summary=f"the router of {region.name} serves a subnet that its network does not hold",
+        summary=f"the router of {region.name} serves a subnet outside the VPC CIDR",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-002",
         steps=(
@@ -134,11 +132,10 @@ def subnet_outside_its_network(region: LabRegion) -> Fault:
     )
 
 
-def service_address_outside_range(region: LabRegion) -> Fault:
-    """A Service with a ClusterIP of no service range."""
+def _cluster_ip_outside_cidr(region: LabRegion) -> Fault:
     return Fault(
         name="cluster-ip-outside-service-cidr",
-        summary=f"a Service of {region.name} has a ClusterIP of no service range",
+        summary=f"a Service in {region.name} has a ClusterIP outside all service CIDRs",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-007",
         steps=(
@@ -157,17 +154,16 @@ def service_address_outside_range(region: LabRegion) -> Fault:
     )
 
 
-def node_address_outside_subnet(node: LabNode, follows: frozenset[str]) -> Fault:
-    """A node that reports an InternalIP of no region."""
+def _node_address_outside_subnet(node: LabNode, follows: frozenset[str]) -> Fault:
     addresses = [{"type": "InternalIP", "address": _STRAY_NODE}, {"type": "Hostname", "address": "127.0.0.1"}]
     return Fault(
         name="node-address-outside-subnet",
-        summary=f"{node.name} reports an InternalIP of no region",
+        summary=f"{node.name} reports an InternalIP outside all node subnets",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-008",
         steps=(Patch(node.region, f"/api/v1/nodes/{node.name}/status", {"status": {"addresses": addresses}}),),
         confirm=object_says(node.region, f"/api/v1/nodes/{node.name}", ("status", "addresses"), addresses),
-        # Doors are knocked at, and packets awaited, where the node no longer is.
+        # Port probes and packet captures use the reported address.
         follows=follows
         | {
             "NET-UNDR-006",
@@ -182,28 +178,26 @@ def node_address_outside_subnet(node: LabNode, follows: frozenset[str]) -> Fault
     )
 
 
-def node_name_used_twice(region: LabRegion, node: LabNode) -> Fault:
-    """The region has a node with the name of another region's."""
+def _node_name_used_twice(region: LabRegion, node: LabNode) -> Fault:
     return Fault(
         name="node-name-used-twice",
-        summary=f"{region.name} has a node called {node.name} too",
+        summary=f"{region.name} also has a node named {node.name}",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-012",
-        steps=(Create(region.name, "/api/v1/nodes", stray_node(node.name, region.plan.node_cidr[99])),),
+        steps=(Create(region.name, "/api/v1/nodes", _not_ready_node(node.name, region.plan.node_cidr[99])),),
         confirm=object_is_there(region.name, f"/api/v1/nodes/{node.name}"),
         follows=_NOBODY_THERE | {"NET-ADDR-013"},
     )
 
 
-def node_too_many(region: LabRegion) -> Fault:
-    """A node that nobody planned, and that is not Ready."""
+def _unplanned_node(region: LabRegion) -> Fault:
     name = f"{region.name}-node-9"
     return Fault(
         name="unplanned-node",
-        summary=f"{region.name} has a node more than planned, and it is not Ready",
+        summary=f"{region.name} has an unplanned node that is NotReady",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-013",
-        steps=(Create(region.name, "/api/v1/nodes", stray_node(name, region.plan.node_cidr[99])),),
+        steps=(Create(region.name, "/api/v1/nodes", _not_ready_node(name, region.plan.node_cidr[99])),),
         confirm=object_is_there(region.name, f"/api/v1/nodes/{name}"),
         follows=_NOBODY_THERE,
     )

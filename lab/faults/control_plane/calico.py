@@ -1,4 +1,4 @@
-"""Faults of the mesh's control plane (MESH-CP), on Calico: operator, Typha, and the federation of API servers."""
+"""Control plane faults on Calico (MESH-CP): kube-controllers, Typha and cluster federation."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ _WITHOUT_WITHDRAWING = [
 ]
 _STRAY_PEER = EAST.plan.node_cidr[99]
 _APART = EAST.nodes[2]
-"""A node that neither serves a control plane nor runs Typha."""
+"""Runs neither the control plane nor Typha."""
 
 _ACCOUNT = {"kind": "ServiceAccount", "name": FEDERATION_ACCOUNT, "namespace": FEDERATION_NAMESPACE}
 _ANYBODY = {"kind": "Group", "name": "system:unauthenticated", "apiGroup": "rbac.authorization.k8s.io"}
@@ -68,10 +68,10 @@ def _binding(name: str, role: str, subject: Mapping[str, str]) -> dict[str, Any]
 
 
 def _kubeconfig(values: Values, section: str, entry: str, key: str, value: str | None) -> dict[str, bytes]:
-    """The access with one field of its kubeconfig changed, or, for None, taken out."""
+    """Return Secret data with one kubeconfig field set, or removed if `value` is None."""
     document = json.loads(values["kubeconfig"])
     fields = document[section][0][entry]
-    document[section][0][entry] = {name: each for name, each in (fields | {key: value}).items() if each is not None}
+    document[section][0][entry] = {name: item for name, item in (fields | {key: value}).items() if item is not None}
     return {"kubeconfig": json.dumps(document).encode()}
 
 
@@ -89,7 +89,7 @@ _FOREIGN = b64encode(foreign_authority_pem()).decode()
 FAULTS: tuple[Fault, ...] = (
     Fault(
         name="component-without-replicas",
-        summary=f"{KUBE_CONTROLLERS} of {WEST.name} was scaled down and never up again",
+        summary=f"{KUBE_CONTROLLERS} in {WEST.name} is scaled to zero",
         layer=Layer.CONTROL,
         requirement="MESH-CP-001",
         steps=(Patch(WEST.name, f"{_SYSTEM}/{KUBE_CONTROLLERS}", {"spec": {"replicas": 0}}),),
@@ -98,7 +98,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="federation-token-revoked",
-        summary=f"{EAST.name} holds a token for {OHIO.name} that is not valid any more",
+        summary=f"{EAST.name} has a revoked token for {OHIO.name}",
         layer=Layer.CONTROL,
         requirement="MESH-CP-002",
         steps=(
@@ -111,7 +111,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="block-of-another-cluster",
-        summary=f"the datastore of {OHIO.name} has a block of a node of {EAST.name}: two clusters wrote to one",
+        summary=f"the datastore of {OHIO.name} has a block of a node in {EAST.name}, as if they shared it",
         layer=Layer.RIB,
         requirement="MESH-CP-003",
         steps=(Create(OHIO.name, f"{CALICO}/ipamblocks", _STRANGE_BLOCK),),
@@ -120,23 +120,23 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="federation-account-may-write",
-        summary=f"the account that other clusters use in {OHIO.name} was made an administrator",
+        summary=f"the federation ServiceAccount in {OHIO.name} is bound to cluster-admin",
         layer=Layer.CONTROL,
         requirement="MESH-CP-004",
-        steps=(Create(OHIO.name, _BINDINGS, _binding("federation-in-a-hurry", "cluster-admin", _ACCOUNT)),),
-        confirm=object_is_there(OHIO.name, f"{_BINDINGS}/federation-in-a-hurry"),
+        steps=(Create(OHIO.name, _BINDINGS, _binding("federation-admin", "cluster-admin", _ACCOUNT)),),
+        confirm=object_is_there(OHIO.name, f"{_BINDINGS}/federation-admin"),
     ),
     Fault(
         name="anonymous-may-write",
-        summary=f"{OHIO.name} lets everybody change everything who reaches its API server",
+        summary=f"unauthenticated users are bound to cluster-admin in {OHIO.name}",
         layer=Layer.CONTROL,
         requirement="MESH-CP-005",
-        steps=(Create(OHIO.name, _BINDINGS, _binding("open-house", "cluster-admin", _ANYBODY)),),
-        confirm=object_is_there(OHIO.name, f"{_BINDINGS}/open-house"),
+        steps=(Create(OHIO.name, _BINDINGS, _binding("anonymous-admin", "cluster-admin", _ANYBODY)),),
+        confirm=object_is_there(OHIO.name, f"{_BINDINGS}/anonymous-admin"),
     ),
     Fault(
         name="federation-wrong-ca",
-        summary=f"{EAST.name} verifies the API server of {OHIO.name} by an authority that did not sign for it",
+        summary=f"{EAST.name} verifies the API server of {OHIO.name} against the wrong CA",
         layer=Layer.CONTROL,
         requirement="MESH-CP-006",
         steps=(
@@ -160,7 +160,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="federation-token-missing",
-        summary=f"the Secret by which {EAST.name} reaches {OHIO.name} has no token in it",
+        summary=f"the Secret that {EAST.name} uses to access {OHIO.name} has no token",
         layer=Layer.CONTROL,
         requirement="MESH-CP-009",
         steps=(
@@ -173,7 +173,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="api-server-blocked-from-one-node",
-        summary=f"{_APART.name} cannot open the API server of {OHIO.name}",
+        summary=f"{_APART.name} cannot connect to the API server of {OHIO.name}",
         layer=Layer.UNDERLAY,
         requirement="MESH-CP-012",
         steps=(
@@ -192,7 +192,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="old-typha",
-        summary=f"Typha of {OHIO.name} was left out of an upgrade long ago",
+        summary=f"Typha in {OHIO.name} runs an outdated version",
         layer=Layer.CONTROL,
         requirement="MESH-CP-014",
         steps=(retagged(OHIO.name, f"{_SYSTEM}/{TYPHA}", "v3.20.6"),),
@@ -201,7 +201,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="remote-worker-session-down",
-        summary=f"{OHIO.nodes[2].name} has shut its session to the reflector",
+        summary=f"{OHIO.nodes[2].name} has disabled its BGP session to the route reflector",
         layer=Layer.SESSION,
         requirement="MESH-CP-015",
         steps=(Birdcl(OHIO.nodes[2], ("disable", protocol(OHIO.nodes[0])), ("enable", protocol(OHIO.nodes[0]))),),
@@ -210,22 +210,22 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="undeclared-peer",
-        summary=f"somebody has told {EAST.nodes[1].name} by hand to peer with {_STRAY_PEER}",
+        summary=f"{EAST.nodes[1].name} has a manually configured BGP peer, {_STRAY_PEER}",
         layer=Layer.SESSION,
         requirement="MESH-CP-016",
         steps=(
             BirdConfig(
                 EAST.nodes[1],
-                append=f"protocol bgp byhand {{ local as {EAST.plan.as_number}; neighbor {_STRAY_PEER} as 65001; "
+                append=f"protocol bgp undeclared {{ local as {EAST.plan.as_number}; neighbor {_STRAY_PEER} as 65001; "
                 "multihop; ipv4 { import none; export none; }; }",
             ),
         ),
-        confirm=lambda control: "byhand" in birdcl(control, EAST.nodes[1], "show", "protocols"),
+        confirm=lambda control: "undeclared" in birdcl(control, EAST.nodes[1], "show", "protocols"),
         follows=frozenset({"MESH-CP-015"}),
     ),
     Fault(
         name="federated-service-without-backends",
-        summary=f"a service of {EAST.name} was federated, and it stands for services that no cluster has",
+        summary=f"a federated Service in {EAST.name} selects no Service in any cluster",
         layer=Layer.SERVICE,
         requirement="MESH-CP-018",
         steps=(
@@ -235,16 +235,16 @@ FAULTS: tuple[Fault, ...] = (
                 {
                     "apiVersion": "v1",
                     "kind": "Service",
-                    "metadata": {"name": "everywhere", "annotations": {SELECTOR: "run == 'front'"}},
+                    "metadata": {"name": "no-backends", "annotations": {SELECTOR: "run == 'front'"}},
                     "spec": {"ports": [{"port": 80}]},
                 },
             ),
         ),
-        confirm=object_is_there(EAST.name, f"{SERVICES}/everywhere"),
+        confirm=object_is_there(EAST.name, f"{SERVICES}/no-backends"),
     ),
     Fault(
         name="stale-backends",
-        summary=f"{KUBE_CONTROLLERS} of {EAST.name} may fill in federated services, and take nothing out of them",
+        summary=f"{KUBE_CONTROLLERS} in {EAST.name} may create federated endpoints but not update or delete them",
         layer=Layer.SERVICE,
         requirement="MESH-CP-018",
         steps=(Patch(EAST.name, _CONTROLLERS_ROLE, {"rules": _WITHOUT_WITHDRAWING}),),
@@ -252,7 +252,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="wrong-vni",
-        summary=f"Felix in {WEST.name} was given another VXLAN identifier than in the other clusters",
+        summary=f"Felix in {WEST.name} uses a different VNI from the other clusters",
         layer=Layer.ENCAPSULATION,
         requirement="MESH-CP-014",
         steps=(Patch(WEST.name, f"{CALICO}/felixconfigurations/default", {"spec": {"vxlanVNI": VXLAN_VNI + 1}}),),

@@ -1,4 +1,4 @@
-"""Faults of the mesh's control plane (MESH-CP), on Cilium: the stores, who may use them, and the agents' settings."""
+"""Control plane faults on Cilium (MESH-CP): kvstores, their mTLS and RBAC, and agent configuration."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def _host_port(pod: dict[str, Any], port: int) -> dict[str, Any]:
 FAULTS: tuple[Fault, ...] = (
     Fault(
         name="component-without-replicas",
-        summary=f"the operator of {EUROPE.name} was scaled down and never up again",
+        summary=f"cilium-operator in {EUROPE.name} is scaled to zero",
         layer=Layer.CONTROL,
         requirement="MESH-CP-001",
         steps=(Patch(EUROPE.name, _OPERATOR, {"spec": {"replicas": 0}}),),
@@ -78,7 +78,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="kvstore-down",
-        summary=f"the store of {EUROPE.name} is down; data flows on",
+        summary=f"the kvstore of {EUROPE.name} is down; the data plane keeps forwarding",
         layer=Layer.CONTROL,
         requirement="MESH-CP-002",
         steps=(Patch(EUROPE.name, _STORE, {"spec": {"replicas": 0}}),),
@@ -91,7 +91,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="kvstore-foreign-entries",
-        summary=f"the store of {WESTUS.name} holds a node of a cluster that is not of the mesh",
+        summary=f"the kvstore of {WESTUS.name} has a node of a cluster outside the mesh",
         layer=Layer.RIB,
         requirement="MESH-CP-003",
         steps=(_FOREIGN_ENTRY,),
@@ -100,7 +100,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="remote-may-write",
-        summary=f"{EASTUS.name} was given the administrator's certificate for the store of {WESTUS.name}",
+        summary=f"{EASTUS.name} uses the admin certificate for the kvstore of {WESTUS.name}",
         layer=Layer.CONTROL,
         requirement="MESH-CP-004",
         steps=(
@@ -120,7 +120,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="remote-role-may-write",
-        summary=f"the role of the other clusters in the store of {WESTUS.name} was given write rights",
+        summary=f"the role for remote clusters has write permission in the kvstore of {WESTUS.name}",
         layer=Layer.CONTROL,
         requirement="MESH-CP-004",
         steps=(_WRITING_ROLE,),
@@ -128,7 +128,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="kvstore-without-mtls",
-        summary=f"the store of {WESTUS.name} was started without asking for client certificates",
+        summary=f"the kvstore of {WESTUS.name} does not require client certificates",
         layer=Layer.CONTROL,
         requirement="MESH-CP-005",
         steps=(started_without(WESTUS.name, _STORE, "etcd", "--client-cert-auth", "--trusted-ca-file"),),
@@ -143,7 +143,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="kvstore-certificate-untrusted",
-        summary=f"the store of {WESTUS.name} shows a certificate that another authority has issued",
+        summary=f"the kvstore of {WESTUS.name} presents a certificate from an untrusted CA",
         layer=Layer.CONTROL,
         requirement="MESH-CP-006",
         steps=(
@@ -164,7 +164,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="ca-not-shared",
-        summary=f"{EASTUS.name} was installed with an authority of its own and trusts no other",
+        summary=f"{EASTUS.name} trusts only a CA that the other clusters do not share",
         layer=Layer.CONTROL,
         requirement="MESH-CP-007",
         steps=(
@@ -179,7 +179,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="remote-name-misspelt",
-        summary=f"{EASTUS.name} has settings for {_MISSPELT}, and none for {_WEST}",
+        summary=f"{EASTUS.name} is configured for {_MISSPELT} instead of {_WEST}",
         layer=Layer.CONTROL,
         requirement="MESH-CP-008",
         steps=(
@@ -194,7 +194,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="client-key-missing",
-        summary=f"{EASTUS.name} has a certificate for the stores of the others, and no key to it",
+        summary=f"{EASTUS.name} has a client certificate for remote kvstores but no private key",
         layer=Layer.CONTROL,
         requirement="MESH-CP-009",
         steps=(SecretChanged(EASTUS.name, f"{_SECRETS}/{REMOTE_SECRET}", lambda _values, _control: {"tls.key": b""}),),
@@ -203,7 +203,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="kvstore-blocked-from-one-node",
-        summary=f"{_A.name} drops new connections to the store of {WESTUS.name}; the one that stands goes on",
+        summary=f"{_A.name} drops new connections to the kvstore of {WESTUS.name}; established ones persist",
         layer=Layer.UNDERLAY,
         requirement="MESH-CP-012",
         steps=(
@@ -218,7 +218,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="kvstore-on-etcd-port",
-        summary=f"a load balancer's pod has taken port 2379 of {_B.name}, where the cluster's own etcd serves",
+        summary=f"a load balancer pod claims host port 2379 on {_B.name}, which the cluster's etcd uses",
         layer=Layer.CONTROL,
         requirement="MESH-CP-013",
         steps=(Create(EASTUS.name, PODS, _host_port(stray_pod(_B, "svclb-clustermesh-apiserver"), 2379)),),
@@ -226,7 +226,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="tunnel-protocols-differ",
-        summary=f"{WESTUS.name} was set to Geneve, the others have VXLAN",
+        summary=f"{WESTUS.name} uses Geneve; the other clusters use VXLAN",
         layer=Layer.ENCAPSULATION,
         requirement="MESH-CP-014",
         steps=(Restarted(_tunnel_protocol("geneve"), WESTUS.name, (AGENT,)),),
@@ -235,7 +235,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="health-port-blocked",
-        summary=f"{_ILL.name} does not answer the health probes of the agents",
+        summary=f"{_ILL.name} drops cilium-health probes",
         layer=Layer.UNDERLAY,
         requirement="MESH-CP-015",
         steps=(
@@ -250,7 +250,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="kvstore-outage-cascades",
-        summary=f"{WESTUS.name} takes itself out of its store while that of {EUROPE.name} does not answer",
+        summary=f"{WESTUS.name} removes its cluster config from its kvstore while that of {EUROPE.name} is down",
         layer=Layer.SERVICE,
         requirement="MESH-CP-010",
         steps=(_LEAVING_TOGETHER,),
@@ -259,7 +259,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="kvstore-cannot-resync",
-        summary=f"the administrator's certificate of {EUROPE.name}'s store is no good; its connection of old goes on",
+        summary=f"the kvstore admin certificate in {EUROPE.name} is untrusted; the established connection persists",
         layer=Layer.SERVICE,
         requirement="MESH-CP-011",
         steps=(
@@ -278,7 +278,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="global-service-of-one-cluster",
-        summary=f"a service of {EASTUS.name} was made global, and no other cluster has it",
+        summary=f"a global Service in {EASTUS.name} exists in no other cluster",
         layer=Layer.SERVICE,
         requirement="MESH-CP-018",
         steps=(
@@ -288,16 +288,16 @@ FAULTS: tuple[Fault, ...] = (
                 {
                     "apiVersion": "v1",
                     "kind": "Service",
-                    "metadata": {"name": "everywhere", "annotations": {"service.cilium.io/global": "true"}},
-                    "spec": {"ports": [{"port": 80}], "selector": {"app": "nobody"}},
+                    "metadata": {"name": "no-backends", "annotations": {"service.cilium.io/global": "true"}},
+                    "spec": {"ports": [{"port": 80}], "selector": {"app": "nonexistent"}},
                 },
             ),
         ),
-        confirm=object_is_there(EASTUS.name, f"{SERVICES}/everywhere"),
+        confirm=object_is_there(EASTUS.name, f"{SERVICES}/no-backends"),
     ),
     Fault(
         name="global-services-local-only",
-        summary=f"the nodes of {EASTUS.name} refuse what services send on to other clusters",
+        summary=f"nodes in {EASTUS.name} reject Service traffic to remote backends",
         layer=Layer.SERVICE,
         requirement="MESH-CP-018",
         steps=filtered_in(
@@ -310,7 +310,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="stale-backends",
-        summary=f"a script puts back what is taken out of the services in the store of {EUROPE.name}",
+        summary=f"a script restores deleted Service backends in the kvstore of {EUROPE.name}",
         layer=Layer.SERVICE,
         requirement="MESH-CP-018",
         steps=(_KEPT_BACKENDS,),
@@ -318,7 +318,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="etcd-member-not-voting",
-        summary=f"{_B.name} is a server whose etcd has no vote",
+        summary=f"the etcd member on {_B.name} is a non-voting learner",
         layer=Layer.CONTROL,
         requirement="MESH-CP-019",
         steps=(

@@ -14,23 +14,23 @@ from lab.topology import LabNode, LabTopology
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """The faults of this module for that lab."""
+    """Return the node-level control plane faults."""
     region = lab.regions[-1]
     last = region.nodes[-1]
-    yield second_plugin(region.nodes[1])
+    yield _second_plugin(region.nodes[1])
     if lab.cni is Cni.CALICO_BGP:
         # Typha runs on that node. Security groups drop this port between nodes, and a timeout is not a refusal.
-        yield health_script(last, (last.address,), TYPHA_HEALTH_PORT)
-        yield no_room_after_an_outage(last)
+        yield _health_script(last, (last.address,), TYPHA_HEALTH_PORT)
+        yield _endpoint_map_full(last)
     else:
-        yield health_script(last, tuple(node.address for node in region.nodes), region.store_port)
+        yield _health_script(last, tuple(node.address for node in region.nodes), region.store_port)
 
 
-def no_room_after_an_outage(node: LabNode) -> Fault:
-    """A node's endpoint table is full, in the region whose control plane is stopped: the last one."""
+def _endpoint_map_full(node: LabNode) -> Fault:
+    """Fill the endpoint map of a node. It must be in the last region, whose control plane the check stops."""
     return Fault(
         name="endpoint-map-full-after-outage",
-        summary=f"a table of {node.name} is full: a pod that was made during an outage is not delivered to afterwards",
+        summary=f"the endpoint map of {node.name} is full, so a pod created during an outage stays unreachable",
         layer=Layer.FIB,
         requirement="MESH-CP-011",
         steps=(FullMap(node),),
@@ -39,11 +39,10 @@ def no_room_after_an_outage(node: LabNode) -> Fault:
     )
 
 
-def second_plugin(node: LabNode) -> Fault:
-    """A device that another network plug-in makes."""
+def _second_plugin(node: LabNode) -> Fault:
     return Fault(
         name="second-plugin",
-        summary=f"{node.name} has Flannel's device: another network plug-in was there, or still is",
+        summary=f"{node.name} has the VXLAN device of a second CNI plugin, Flannel",
         layer=Layer.CONTROL,
         requirement="MESH-CP-017",
         steps=(
@@ -58,11 +57,11 @@ def second_plugin(node: LabNode) -> Fault:
     )
 
 
-def health_script(node: LabNode, addresses: tuple[IPv4Address, ...], port: int) -> Fault:
-    """A node whose traffic depends on the control plane. It should be the last one of the last region."""
+def _health_script(node: LabNode, addresses: tuple[IPv4Address, ...], port: int) -> Fault:
+    """Make forwarding depend on the control plane. `node` should be the last node of the last region."""
     return Fault(
         name="traffic-depends-on-the-control-plane",
-        summary=f"a script on {node.name} stops forwarding as long as its cluster's mesh control plane does not answer",
+        summary=f"a script on {node.name} stops forwarding while its cluster's mesh control plane is down",
         layer=Layer.SERVICE,
         requirement="MESH-CP-010",
         steps=(DropsUnlessServed(node, addresses, port),),

@@ -1,6 +1,6 @@
-"""Faults of what a cluster holds of the database: images, volumes, room, budgets, namespaces, bindings.
+"""Faults in the database's Kubernetes resources (DB-FORM): images, storage, capacity, PDBs, namespaces and RBAC.
 
-None of them stops the database: that is why nobody notices them before the day on which it matters.
+All are latent: the database keeps serving.
 """
 
 from __future__ import annotations
@@ -24,41 +24,39 @@ PODS = "/api/v1/namespaces/default/pods"
 
 
 def faults(lab: LabTopology) -> tuple[Fault, ...]:
-    """All of them."""
+    """Return the faults in the database's Kubernetes resources."""
     first, second, *_ = lab.regions
     plan = database_of(lab.plan)
     return (
-        another_image(plan, second),
-        no_default_class(first),
-        two_on_a_node(plan, second),
-        no_room(second),
-        no_budget(plan, first),
-        budget_for_nobody(plan, second),
-        namespace_of_another_region(plan, first, second),
-        binding_of_another_namespace(plan, second),
+        _image_differs(plan, second),
+        _no_default_class(first),
+        _two_on_a_node(plan, second),
+        _no_capacity(second),
+        _pdb_missing(plan, first),
+        _pdb_selects_no_pods(plan, second),
+        _namespace_in_wrong_cluster(plan, first, second),
+        _binding_wrong_namespace(plan, second),
     )
 
 
-def another_image(plan: DatabasePlan, region: LabRegion) -> Fault:
-    """The next pod of one region will run another version."""
+def _image_differs(plan: DatabasePlan, region: LabRegion) -> Fault:
     path = f"/apis/apps/v1/namespaces/{plan.namespace(region.name)}/statefulsets/{plan.service}"
 
-    def newer(stateful_set: dict[str, Any]) -> dict[str, Any]:
+    def change_image(stateful_set: dict[str, Any]) -> dict[str, Any]:
         container = stateful_set["spec"]["template"]["spec"]["containers"][0]
         changed = container | {"image": f"{container['image']}-rc.1"}
         return {"spec": {"updateStrategy": {"type": "OnDelete"}, "template": {"spec": {"containers": [changed]}}}}
 
     return database_fault(
         "database-image-differs",
-        f"the StatefulSet of {region.name} names another image than those of the other regions",
+        f"the StatefulSet in {region.name} specifies a different image from the other regions",
         "DB-FORM-009",
-        Edited(region.name, path, newer),
+        Edited(region.name, path, change_image),
         confirm=object_says(region.name, path, ("spec", "updateStrategy", "type"), "OnDelete"),
     )
 
 
-def no_default_class(region: LabRegion) -> Fault:
-    """Volumes that name no class would never be bound."""
+def _no_default_class(region: LabRegion) -> Fault:
     path = f"/apis/storage.k8s.io/v1/storageclasses/{STORAGE_CLASS}"
     patch = {"metadata": {"annotations": {DEFAULT_CLASS: "false"}}}
     return database_fault(
@@ -72,12 +70,12 @@ def no_default_class(region: LabRegion) -> Fault:
 
 @dataclass(frozen=True)
 class PodBeside:
-    """A pod of the database on the node of another one, from its image; it waits there, and is part of no Service.
+    """Create an idle pod with the image and node of a database pod. No Service selects it.
 
     Attributes:
-        pods: path of the namespace's pods.
-        standing: name of the pod that is there.
-        name: of the new one.
+        pods: API path of the namespace's pods.
+        existing: name of the database pod.
+        name: name of the new pod.
     """
 
     region: str
@@ -86,31 +84,30 @@ class PodBeside:
     name: str
 
     def apply(self, control: Control) -> None:
-        """Make it."""
-        standing = control.get(self.region, f"{self.pods}/{self.standing}")
-        if standing is None:
-            raise FaultError(f"{self.region}: there is no pod {self.standing} to put another beside")
-        image = standing["spec"]["containers"][0]["image"]
+        """Create the pod."""
+        existing = control.get(self.region, f"{self.pods}/{self.standing}")
+        if existing is None:
+            raise FaultError(f"{self.region}: pod {self.standing} not found")
+        image = existing["spec"]["containers"][0]["image"]
         container = {"name": "cockroachdb", "image": image, "command": ["sleep", "infinity"]}
         manifest = {
             "apiVersion": "v1",
             "kind": "Pod",
-            "metadata": {"name": self.name, "namespace": standing["metadata"]["namespace"]},
+            "metadata": {"name": self.name, "namespace": existing["metadata"]["namespace"]},
             "spec": {
-                "nodeName": standing["spec"]["nodeName"],
+                "nodeName": existing["spec"]["nodeName"],
                 "containers": [container],
                 "terminationGracePeriodSeconds": 0,
             },
         }
         control.create(self.region, self.pods, manifest)
 
-    def heal(self, control: Control, memory: None) -> None:
-        """Remove it."""
+    def heal(self, control: Control, saved: None) -> None:
+        """Delete the pod."""
         control.delete(self.region, f"{self.pods}/{self.name}")
 
 
-def two_on_a_node(plan: DatabasePlan, region: LabRegion) -> Fault:
-    """A second pod of one region was put on the node of the first."""
+def _two_on_a_node(plan: DatabasePlan, region: LabRegion) -> Fault:
     pods = f"/api/v1/namespaces/{plan.namespace(region.name)}/pods"
     name = f"{plan.service}-{plan.replicas}"
     return database_fault(
@@ -119,18 +116,17 @@ def two_on_a_node(plan: DatabasePlan, region: LabRegion) -> Fault:
         "DB-FORM-015",
         PodBeside(region.name, pods, f"{plan.service}-0", name),
         confirm=object_is_there(region.name, f"{pods}/{name}"),
-        # The one more is no member: it has no name, and nobody answers at it.
+        # The extra pod has no DNS record and no listener.
         follows=KNOCKED | {"DB-FORM-020", "NET-DNS-008", "NET-DNS-019"},
         layer=Layer.HYGIENE,
     )
 
 
-def no_room(region: LabRegion) -> Fault:
-    """Other pods have taken all room of a region: a database pod that ends finds none."""
+def _no_capacity(region: LabRegion) -> Fault:
     hogs = [_hog(node.name) for node in region.nodes]
     return database_fault(
         "database-no-capacity",
-        f"pods on every node of {region.name} request more than the nodes have",
+        f"CPU requests exceed the allocatable capacity of every node in {region.name}",
         "DB-FORM-017",
         *(Create(region.name, PODS, hog) for hog in hogs),
         confirm=lambda control: all(
@@ -144,7 +140,6 @@ def no_room(region: LabRegion) -> Fault:
 
 
 def _hog(node: str) -> dict[str, Any]:
-    """A pod that does nothing, and requests a great deal."""
     container = {"name": "hog", "image": PAUSE_IMAGE, "resources": {"requests": {"cpu": "1000"}}}
     return {
         "apiVersion": "v1",
@@ -154,12 +149,11 @@ def _hog(node: str) -> dict[str, Any]:
     }
 
 
-def no_budget(plan: DatabasePlan, region: LabRegion) -> Fault:
-    """All database pods of a region may be evicted at once."""
+def _pdb_missing(plan: DatabasePlan, region: LabRegion) -> Fault:
     path = budget_path(plan, region)
     return database_fault(
         "database-pdb-missing",
-        f"the database of {region.name} has no disruption budget",
+        f"the database in {region.name} has no PodDisruptionBudget",
         "DB-FORM-020",
         Delete(region.name, path),
         confirm=object_is_gone(region.name, path),
@@ -167,13 +161,12 @@ def no_budget(plan: DatabasePlan, region: LabRegion) -> Fault:
     )
 
 
-def budget_for_nobody(plan: DatabasePlan, region: LabRegion) -> Fault:
-    """A label was changed, and the budget's selector was not."""
+def _pdb_selects_no_pods(plan: DatabasePlan, region: LabRegion) -> Fault:
     path, keys = budget_path(plan, region), ("spec", "selector", "matchLabels", "app")
     patch = {"spec": {"selector": {"matchLabels": {"app": "cockroach"}}}}
     return database_fault(
         "database-pdb-selects-no-pods",
-        f"the disruption budget of {region.name} selects no pod of the database",
+        f"the PodDisruptionBudget in {region.name} selects no database pod",
         "DB-FORM-020",
         Patch(region.name, path, patch),
         confirm=object_says(region.name, path, keys, "cockroach"),
@@ -181,21 +174,20 @@ def budget_for_nobody(plan: DatabasePlan, region: LabRegion) -> Fault:
     )
 
 
-def namespace_of_another_region(plan: DatabasePlan, region: LabRegion, other: LabRegion) -> Fault:
-    """Manifests of one region were applied in another one's cluster."""
+def _namespace_in_wrong_cluster(plan: DatabasePlan, region: LabRegion, other: LabRegion) -> Fault:
     name = plan.namespace(other.name)
     manifest = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}
     return database_fault(
         "database-namespace-in-wrong-cluster",
-        f"the namespace {name} exists in the cluster of {region.name}, too",
+        f"the namespace {name} also exists in {region.name}",
         "DB-FORM-021",
         Create(region.name, "/api/v1/namespaces", manifest),
         confirm=object_is_there(region.name, f"/api/v1/namespaces/{name}"),
     )
 
 
-def binding_of_another_namespace(plan: DatabasePlan, region: LabRegion) -> Fault:
-    """The published manifests were applied as they are: their bindings mean the namespace "default"."""
+def _binding_wrong_namespace(plan: DatabasePlan, region: LabRegion) -> Fault:
+    """Bind the ServiceAccount of the namespace `default`, as the unmodified upstream manifests do."""
     namespace, account = plan.namespace(region.name), plan.service_account
     path = f"/apis/rbac.authorization.k8s.io/v1/namespaces/{namespace}/rolebindings/{account}"
     subjects = [{"kind": "ServiceAccount", "name": account, "namespace": "default"}]

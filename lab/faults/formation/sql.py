@@ -1,4 +1,4 @@
-"""Faults of what the running database answers: its time, and its rows; each function makes one, for any lab."""
+"""Database faults injected through SQL: clock offset, and rejected, missing or duplicated writes."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from lab.topology import LabTopology
 
 
 def faults(lab: LabTopology) -> tuple[Fault, ...]:
-    """All of them."""
-    return (clock_ahead(), writes_refused(), rows_queued(), writes_repeated())
+    """Return the SQL faults, which are the same for every lab."""
+    return (_clock_ahead(), _writes_refused(), _rows_queued(), _writes_repeated())
 
 
-def clock_ahead() -> Fault:
-    """The primary tells a time that is a second ahead; the clock of a lab is that of its machine, and cannot be set."""
+def _clock_ahead() -> Fault:
+    """Shadow `clock_timestamp()` on the primary: the lab shares the host's clock and cannot set it."""
     user, schema = "root", "planted"
-    ahead = "CASE WHEN pg_is_in_recovery() THEN interval '0' ELSE interval '1 second' END"
+    offset = "CASE WHEN pg_is_in_recovery() THEN interval '0' ELSE interval '1 second' END"
     return database_fault(
         "database-clock-ahead",
         "the primary's clock is ahead by a second",
@@ -27,7 +27,7 @@ def clock_ahead() -> Fault:
             (
                 f"CREATE SCHEMA {schema}",
                 f"CREATE FUNCTION {schema}.clock_timestamp() RETURNS timestamptz LANGUAGE sql "
-                f"AS 'SELECT pg_catalog.clock_timestamp() + {ahead.replace(chr(39), chr(39) * 2)}'",
+                f"AS 'SELECT pg_catalog.clock_timestamp() + {offset.replace(chr(39), chr(39) * 2)}'",
                 f"ALTER ROLE {user} IN DATABASE postgres SET search_path = {schema}, pg_catalog, public",
             ),
             (f"ALTER ROLE {user} IN DATABASE postgres RESET search_path", f"DROP SCHEMA {schema} CASCADE"),
@@ -41,12 +41,11 @@ def clock_ahead() -> Fault:
     )
 
 
-def writes_refused() -> Fault:
-    """The primary takes no writes."""
+def _writes_refused() -> Fault:
     setting = "default_transaction_read_only"
     return database_fault(
         "database-writes-refused",
-        "the database reads, and takes no writes",
+        "the database is read-only",
         "DB-FORM-012",
         Statements("", (f"ALTER SYSTEM SET {setting} = on", RELOAD), (f"ALTER SYSTEM RESET {setting}", RELOAD)),
         confirm=lambda control: rows_of(run_sql(control, primary_region(control), f"SHOW {setting}")) == [["on"]],
@@ -54,30 +53,26 @@ def writes_refused() -> Fault:
     )
 
 
-def rows_queued() -> Fault:
-    """Rows are acknowledged and wait in a queue that nothing empties, so that no region reads them.
+def _rows_queued() -> Fault:
+    """Simulate stale reads with a trigger that discards inserts.
 
-    All clients of the stand-in are served by its primary, so that a standby which lags is asked for no row. A trigger
-    keeps them from everybody instead.
+    Replication lag would have no effect, because the stand-in's primary serves all clients.
     """
     return _inserts_changed(
         "database-rows-queued",
-        "rows are acknowledged before they are in their table, and wait in a queue",
+        "inserts are acknowledged but not visible to readers",
         "DB-FORM-011",
-        "small_rows",  # the table that verifiers write to in one region and read in another
+        "small_rows",  # written in one region and read in another
         "BEFORE INSERT",
         "RETURN NULL;",
     )
 
 
-def writes_repeated() -> Fault:
-    """Each entry of a ledger is appended a second time, as by a client or a proxy that repeats what was applied.
-
-    The workload's own clients repeat nothing, and come with TLS, which no proxy reads: a trigger does it for them.
-    """
+def _writes_repeated() -> Fault:
+    """Simulate unsafe retries with a trigger: the workload never retries, and TLS rules out a replaying proxy."""
     return _inserts_changed(
         "database-writes-repeated",
-        "a write that is not idempotent is sent again after it was applied",
+        "a non-idempotent write is applied twice",
         "DB-SURV-005",
         "ledger",
         "AFTER INSERT",
@@ -85,20 +80,11 @@ def writes_repeated() -> Fault:
     )
 
 
-def _inserts_changed(name: str, summary: str, requirement: str, table: str, moment: str, body: str) -> Fault:
-    """A trigger on a table of the verifiers' database; it comes with every new one, out of that which it is copied of.
-
-    Args:
-        name: of the fault.
-        summary: of the fault.
-        requirement: that it breaks.
-        table: whose rows it sees.
-        moment: when it is called for a row that a client inserts.
-        body: what it does then, in PL/pgSQL.
-    """
+def _inserts_changed(name: str, summary: str, requirement: str, table: str, timing: str, body: str) -> Fault:
+    """Attach a PL/pgSQL row trigger to a table of the test database, through an event trigger in `template1`."""
     template = "template1"
-    # Their database has what the template had when it was made: it is taken away, and they make it anew.
-    anew = "DROP DATABASE IF EXISTS meshproof WITH (FORCE)"
+    # The template is copied only on creation, so make the suite recreate its database.
+    drop_database = "DROP DATABASE IF EXISTS meshproof WITH (FORCE)"
     return database_fault(
         name,
         summary,
@@ -106,16 +92,16 @@ def _inserts_changed(name: str, summary: str, requirement: str, table: str, mome
         Statements(
             "",
             (
-                anew,
+                drop_database,
                 f"CREATE FUNCTION planted_row() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN {body} END'",
-                "CREATE FUNCTION planted_entrance() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN "
+                "CREATE FUNCTION planted_on_create() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN "
                 f"IF to_regclass('{table}') IS NOT NULL THEN "
-                f"CREATE OR REPLACE TRIGGER planted {moment} ON {table} "
+                f"CREATE OR REPLACE TRIGGER planted {timing} ON {table} "
                 "FOR EACH ROW WHEN (pg_trigger_depth() = 0) EXECUTE FUNCTION planted_row(); END IF; END $$",
                 "CREATE EVENT TRIGGER planted ON ddl_command_end WHEN TAG IN ('CREATE TABLE') "
-                "EXECUTE FUNCTION planted_entrance()",
+                "EXECUTE FUNCTION planted_on_create()",
             ),
-            ("DROP EVENT TRIGGER planted", "DROP FUNCTION planted_entrance, planted_row", anew),
+            ("DROP EVENT TRIGGER planted", "DROP FUNCTION planted_on_create, planted_row", drop_database),
             replicated=True,
             database=template,
         ),

@@ -1,4 +1,4 @@
-"""Faults of packet sizes and encapsulation (NET-MTU), on Calico."""
+"""MTU and encapsulation faults on Calico (NET-MTU)."""
 
 from __future__ import annotations
 
@@ -17,13 +17,12 @@ _OWN_POOL = f"{CALICO}/ippools/default-ipv4-ippool"
 
 
 def _tunnels_say(node: LabNode, text: str) -> Confirm:
-    """The node's tunnel device is so."""
     show = ["ip", "-details", "link", "show", TUNNEL_DEVICE]
     return lambda control: text in control.run(place(node), show, check=False).out
 
 
-def _vxlan_mtu(region: LabRegion, size: int) -> Patch:
-    return Patch(region.name, _FELIX, {"spec": {"vxlanMTU": size}})
+def _vxlan_mtu(region: LabRegion, mtu: int) -> Patch:
+    return Patch(region.name, _FELIX, {"spec": {"vxlanMTU": mtu}})
 
 
 FAULTS: tuple[Fault, ...] = (
@@ -61,8 +60,8 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="encapsulation-modes-differ",
-        # Calico's own API refuses both modes in one pool; who writes the custom resource itself gets past it.
-        summary=f"the pool of {OHIO.name} asks for IP-in-IP too, those of the other clusters for VXLAN alone",
+        # The Calico API rejects a pool with both modes; writing the custom resource bypasses that validation.
+        summary=f"the pool of {OHIO.name} enables IP-in-IP and VXLAN; the other clusters use only VXLAN",
         layer=Layer.ENCAPSULATION,
         requirement="NET-MTU-006",
         steps=(Patch(OHIO.name, _OWN_POOL, {"spec": {"ipipMode": "Always"}}),),

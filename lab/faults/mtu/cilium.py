@@ -1,4 +1,4 @@
-"""Faults of packet sizes and encapsulation (NET-MTU), on Cilium."""
+"""MTU and encapsulation faults on Cilium (NET-MTU)."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from lab.faults.steps.tun_relay import Detour, is_led_astray, tunnels_to
 from lab.topology import CILIUM_PORT, UNDERLAY_MTU, LabRegion
 
 _LARGE_ANSWERS = frozenset({f"MESH-CP-{number:03}" for number in (2, 3, 4, 5, 6, 7, 9, 18)})
-"""What is asked of the stores from nodes of another region: certificates and lists are larger than the hop takes."""
+"""Requirements that query remote kvstores, whose certificates and responses exceed the reduced PMTU."""
 
 
 def _restarted_with(region: LabRegion, setting: str, value: str) -> Restarted:
     return Restarted(Patch(region.name, CONFIG, {"data": {setting: value}}), region.name, (AGENT,))
 
 
-def _narrowed(region: LabRegion, size: int) -> list[TunnelMapEntry]:
-    """The tunnel maps of a region's nodes take smaller packets for all other nodes."""
+def _narrowed(region: LabRegion, mtu: int) -> list[TunnelMapEntry]:
+    """Set the MTU of all cross-region tunnel map entries on a region's nodes."""
     return [
-        TunnelMapEntry(node, other.block, tunnel(node, other).replace(f"mtu {ROUTE_MTU}", f"mtu {size}"))
+        TunnelMapEntry(node, other.block, tunnel(node, other).replace(f"mtu {ROUTE_MTU}", f"mtu {mtu}"))
         for node in region.nodes
         for target in (EASTUS, WESTUS, EUROPE)
         if target is not region
@@ -36,7 +36,7 @@ FAULTS: tuple[Fault, ...] = (
     path_mtu.outer_packets_whole(
         WESTUS,
         EUROPE,
-        # A device that takes the tunnel's end from the route takes DF from there too, and routes cannot set it.
+        # A VXLAN device in external mode takes DF from the route's tunnel metadata, where `ip route` cannot set it.
         [Detour(node, tunnels_to(EUROPE, CILIUM_PORT), whole=True) for node in WESTUS.nodes],
         is_led_astray(WESTUS.nodes[-1]),
     ),
@@ -57,7 +57,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="encapsulation-differs",
-        summary=f"agents of {EUROPE.name} were started with Geneve, those of the other clusters with VXLAN",
+        summary=f"agents in {EUROPE.name} use Geneve; the other clusters use VXLAN",
         layer=Layer.ENCAPSULATION,
         requirement="NET-MTU-006",
         steps=(_restarted_with(EUROPE, "tunnel-protocol", "geneve"),),
@@ -66,7 +66,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="ipip-on-azure",
-        summary=f"the settings of {WESTUS.name} ask for IP-in-IP, which Azure drops",
+        summary=f"{WESTUS.name} is configured for IP-in-IP, which Azure drops",
         layer=Layer.ENCAPSULATION,
         requirement="NET-MTU-007",
         steps=(Patch(WESTUS.name, CONFIG, {"data": {"tunnel-protocol": "ipip"}}),),

@@ -1,7 +1,6 @@
-"""Faults of what is on the wire: encapsulation that is missing, wrong, or taken from anybody.
+"""Encapsulation faults (NET-MTU): tunnel bypass, a wrong VNI or port, and tunnels open to any source.
 
-Those that lead a node's packets elsewhere do so by a routing rule and a table of its own: routing daemons, agents and
-the main table all stay as they should be.
+Packets are diverted by policy routing, so routing daemons, CNI agents and the main table stay intact.
 """
 
 from __future__ import annotations
@@ -31,53 +30,50 @@ from lab.topology import (
 )
 
 ELSEWHERE = 99
-"""The routing table that some packets are led by, and the preference of the rule that leads them to it: before all
-others but the one for the node's own addresses."""
+"""The routing table for diverted packets."""
 
-_PREFERENCE = 5
+_PREFERENCE = 5  # before every rule except the lookup of the local table
 _BARE = frozenset({"NET-ROUTE-009", "NET-ROUTE-010", "NET-POD-007", "NET-UNDR-013", "NET-UNDR-016"})
-"""What a way past the tunnel has: another route, where all tables are read; more hops; rules of the cloud that nobody
-planned."""
+"""Affected by a tunnel bypass: it adds a route, hops and unplanned cloud rules."""
 
 _WRONG_DEVICE = "wrong0"
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """The faults of this module for that lab."""
+    """Return the encapsulation faults for the lab's CNI."""
     first, second, third = lab.regions[:3]
     a, b = first.nodes[-2], second.nodes[-2]
-    yield bare_both_ways(lab, a, b)
-    yield bare_one_way(lab, a, third.nodes[1])
+    yield _unencapsulated_both_ways(lab, a, b)
+    yield _unencapsulated_one_way(lab, a, third.nodes[1])
     if lab.cni is Cni.CALICO_BGP:
-        yield wrong_tunnel(
+        yield _wrong_tunnel(
             a,
             b,
             "tunnel-vni-differs",
-            f"the network identifier {VXLAN_VNI + 1}",
+            f"VNI {VXLAN_VNI + 1}",
             f"mtu {TUNNEL_MTU} type vxlan id {VXLAN_VNI + 1} dstport {VXLAN_PORT} local {a.address} nolearning",
             f"via {b.tunnel_address}",
         )
         felix = f"{CALICO}/felixconfigurations/default"
         any_source = Patch(second.name, felix, {"spec": {"externalNodesList": [str(ANYBODY)]}})
-        yield tunnel_open_to_all(lab, second, VXLAN_PORT, (any_source,), frozenset({"NET-ROUTE-015"}))
+        yield _tunnel_open_to_all(lab, second, VXLAN_PORT, (any_source,), frozenset({"NET-ROUTE-015"}))
     else:
-        yield wrong_tunnel(
+        yield _wrong_tunnel(
             a,
             b,
             "tunnel-port-differs",
-            f"the port {CILIUM_PORT + 1}",
+            f"UDP port {CILIUM_PORT + 1}",
             f"mtu {UNDERLAY_MTU} type vxlan external dstport {CILIUM_PORT + 1}",
             f"encap ip id {CILIUM_VNI} dst {b.address} via {b.address}",
         )
         # Cilium does not filter tunnel packets by source: only the security group does.
-        yield tunnel_open_to_all(lab, second, CILIUM_PORT, (), frozenset())
+        yield _tunnel_open_to_all(lab, second, CILIUM_PORT, (), frozenset())
 
 
-def bare_both_ways(lab: LabTopology, a: LabNode, b: LabNode) -> Fault:
-    """Two nodes whose pods' packets travel bare, through a cloud that was taught to carry them."""
+def _unencapsulated_both_ways(lab: LabTopology, a: LabNode, b: LabNode) -> Fault:
     return Fault(
         name="not-encapsulated-both-ways",
-        summary=f"pods of {a.name} and {b.name} reach each other without the tunnel, by routes in the cloud",
+        summary=f"pods on {a.name} and {b.name} communicate unencapsulated over VPC routes",
         layer=_layer_of_bare_packets(lab),
         requirement="NET-MTU-005",
         steps=(*_carried_bare(lab, a, b), *_led_bare(lab, a, b), *_led_bare(lab, b, a)),
@@ -86,11 +82,10 @@ def bare_both_ways(lab: LabTopology, a: LabNode, b: LabNode) -> Fault:
     )
 
 
-def bare_one_way(lab: LabTopology, a: LabNode, b: LabNode) -> Fault:
-    """As above, in one direction only."""
+def _unencapsulated_one_way(lab: LabTopology, a: LabNode, b: LabNode) -> Fault:
     return Fault(
         name="not-encapsulated-one-way",
-        summary=f"{a.name} sends to pods of {b.name} without the tunnel; the answers come through it",
+        summary=f"{a.name} sends unencapsulated to pods on {b.name}; replies use the tunnel",
         layer=_layer_of_bare_packets(lab),
         requirement="NET-MTU-004",
         steps=(*_carried_bare(lab, a, b), *_led_bare(lab, a, b)),
@@ -100,24 +95,18 @@ def bare_one_way(lab: LabTopology, a: LabNode, b: LabNode) -> Fault:
 
 
 def _layer_of_bare_packets(lab: LabTopology) -> Layer:
-    """The tunnel's; where groups are planned rule by rule, the rule that lets them in is wrong too, and lies lower."""
+    """Return the root cause layer. Azure's plan lists every NSG rule, so the added rule is a lower-layer violation."""
     return Layer.UNDERLAY if lab.plan.underlay.cloud == "azure" else Layer.ENCAPSULATION
 
 
-def wrong_tunnel(a: LabNode, b: LabNode, name: str, what: str, device: str, route: str) -> Fault:
-    """A second tunnel of a node, which is not as the other node expects it, and by which it sends there.
+def _wrong_tunnel(a: LabNode, b: LabNode, name: str, mismatch: str, device: str, route: str) -> Fault:
+    """Send from `a` to the pods of `b` through a second, mismatched tunnel.
 
-    Args:
-        a: the node that has it.
-        b: the node that it leads to.
-        name: the fault's.
-        what: what it has that the other does not expect.
-        device: what `ip link add` is told of it.
-        route: what `ip route add` is told of the way to the other's pods, before the device.
+    `device` holds arguments of `ip link add`, and `route` the next hop arguments of `ip route add`.
     """
-    there = place(a)
+    location = place(a)
     rule = f"preference {_PREFERENCE} to {b.block} lookup {ELSEWHERE}"
-    orders = (
+    commands = (
         f"ip link add {_WRONG_DEVICE} {device}",
         f"ip link set {_WRONG_DEVICE} up",
         *_far_end(b),
@@ -126,38 +115,30 @@ def wrong_tunnel(a: LabNode, b: LabNode, name: str, what: str, device: str, rout
     )
     return Fault(
         name=name,
-        summary=f"{a.name} sends to pods of {b.name} through a tunnel with {what}",
+        summary=f"{a.name} sends to pods of {b.name} through a tunnel with {mismatch}",
         layer=Layer.ENCAPSULATION,
         requirement="NET-MTU-004",
         steps=(
             Command(
-                there,
-                ("sh", "-ec", "; ".join(orders)),
+                location,
+                ("sh", "-ec", "; ".join(commands)),
                 ("sh", "-c", f"ip rule del {rule}; ip link del {_WRONG_DEVICE}"),
             ),
         ),
-        confirm=command_succeeds(there, ("ip", "link", "show", _WRONG_DEVICE)),
+        confirm=command_succeeds(location, ("ip", "link", "show", _WRONG_DEVICE)),
         follows=MESH_PATHS - {"NET-MTU-004"},
     )
 
 
-def tunnel_open_to_all(
+def _tunnel_open_to_all(
     lab: LabTopology, region: LabRegion, port: int, steps: Sequence[Step], follows: frozenset[str]
 ) -> Fault:
-    """A security group that lets tunnels in from anywhere, and nodes that ask no further.
-
-    Args:
-        lab: whose it is.
-        region: the region that lets them in.
-        port: the tunnel's.
-        steps: what else makes the nodes take such packets.
-        follows: what follows from that.
-    """
+    """Open the tunnel port to any source in the security group. `steps` disable the nodes' own source filter."""
     priority = 370 if lab.cloud == AZURE else None
     rule = SecurityRule("tunnel-debug", True, UDP, (ANYBODY,), ports=(port, port), priority=priority)
     return Fault(
         name="foreign-tunnels-accepted",
-        summary=f"{region.name} takes encapsulated packets from anybody",
+        summary=f"{region.name} accepts encapsulated packets from any source",
         layer=Layer.UNDERLAY,
         requirement="NET-MTU-009",
         steps=(group_changed(lab, region, with_rule(rule)), *steps),
@@ -167,7 +148,7 @@ def tunnel_open_to_all(
 
 
 def _far_end(node: LabNode) -> tuple[str, ...]:
-    """How the tunnel device learns the MAC of its far end, and the address behind it where the route does not tell."""
+    """Return commands that add the neighbour and FDB entries of a remote VTEP."""
     return (
         f"ip neigh add {node.tunnel_address} lladdr {node.tunnel_mac} dev {_WRONG_DEVICE} nud permanent",
         f"ip neigh add {node.address} lladdr {node.tunnel_mac} dev {_WRONG_DEVICE} nud permanent",
@@ -176,7 +157,7 @@ def _far_end(node: LabNode) -> tuple[str, ...]:
 
 
 def _led_bare(lab: LabTopology, a: LabNode, b: LabNode) -> tuple[Step, ...]:
-    """A node sends what is for another's pods to its gateway, under the pods' own addresses."""
+    """Route traffic from `a` to the pods of `b` through the gateway, without masquerading."""
     rule = f"preference {_PREFERENCE} to {b.block} lookup {ELSEWHERE}"
     route = f"{b.block} via {lab.region(a.region).gateway} table {ELSEWHERE}"
     return (
@@ -194,33 +175,33 @@ def _led_bare(lab: LabTopology, a: LabNode, b: LabNode) -> tuple[Step, ...]:
 
 
 def _carried_bare(lab: LabTopology, a: LabNode, b: LabNode) -> tuple[Step, ...]:
-    """The cloud carries the pods' packets of two nodes: by its routes, past its address check, into its groups."""
+    """Add VPC routes and security group rules for both nodes' blocks, and disable the source/destination check."""
     steps: list[Step] = []
     for node, other in ((a, b), (b, a)):
         region = lab.region(node.region)
         routes = (f"{node.block} via {node.address}", f"{other.block} via {_peer(lab, node.region, other.region)}")
-        unchecked = f"element bridge {TABLE} {CHECKED} {{ {node.alias} }}"
+        check_entry = f"element bridge {TABLE} {CHECKED} {{ {node.alias} }}"
         priority = 380 if lab.cloud == AZURE else None
-        pods = SecurityRule("pods-of-elsewhere", True, None, (other.block,), priority=priority)
-        group: RulesChanged = group_changed(lab, region, with_rule(pods))
+        rule = SecurityRule("remote-pods", True, None, (other.block,), priority=priority)
+        group: RulesChanged = group_changed(lab, region, with_rule(rule))
         steps += (
             Command(
                 router(region),
                 ("sh", "-ec", "; ".join(f"ip route add {route}" for route in routes)),
                 ("sh", "-c", "; ".join(f"ip route del {route}" for route in routes)),
             ),
-            Command(router(region), ("nft", f"delete {unchecked}"), ("nft", f"add {unchecked}")),
+            Command(router(region), ("nft", f"delete {check_entry}"), ("nft", f"add {check_entry}")),
             group,
         )
     return tuple(steps)
 
 
 def _peer(lab: LabTopology, region: str, other: str) -> str:
-    """The address of the other region's router on the peering of the two."""
-    (peering,) = (each for each in lab.peerings_of(region) if other in (each.a, each.b))
+    """Return the address of the other region's router on the peering link."""
+    (peering,) = (link for link in lab.peerings_of(region) if other in (link.a, link.b))
     return str((peering.b_address if peering.a == region else peering.a_address).ip)
 
 
 def _is_led_by(a: LabNode, b: LabNode, gateway: object) -> Confirm:
-    shown = f"ip route get {b.block[2]} | grep -q 'via {gateway} '"
-    return command_succeeds(place(a), ("sh", "-c", shown))
+    command = f"ip route get {b.block[2]} | grep -q 'via {gateway} '"
+    return command_succeeds(place(a), ("sh", "-c", command))

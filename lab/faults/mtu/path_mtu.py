@@ -1,4 +1,4 @@
-"""Faults of packet sizes (NET-MTU) that look alike on every mesh: each function makes one, for the lab it is told."""
+"""Path MTU faults on any CNI (NET-MTU): reduced link MTUs, PMTU black holes and dropped large segments."""
 
 from __future__ import annotations
 
@@ -12,47 +12,46 @@ from lab.faults.steps.node import between, dropped_in, place, table_is_loaded
 from lab.topology import UNDERLAY_MTU, LabNode, LabRegion, LabTopology
 
 NARROW = 1400
-"""What a lowered hop carries: enough for the RIB, too little for a full packet of a pod with its header."""
+"""In bytes: enough for route exchange, too small for an encapsulated full-size pod packet."""
 
 _HEADERS = 28
 _SPEED = frozenset({"NET-POD-012", "NET-POD-013"})
-"""Fragments are slower than whole packets, and packets that are lost and sent again slower still."""
+"""Latency and throughput, which fragmentation and retransmission degrade."""
 
 
 def faults(lab: LabTopology) -> tuple[Fault, ...]:
-    """The faults that need nothing of a CNI. The modules `calico` and `cilium` supply the steps of the others."""
+    """Return the faults without CNI-specific steps. The modules `calico` and `cilium` build the others."""
     first, _, third = lab.regions[:3]
-    return hop_lowered(first, third), transfers_starved(third, first), large_rows_starved(third)
+    return _hop_lowered(first, third), _transfers_stall(third, first), _large_rows_throttled(third)
 
 
-def hop_lowered(a: LabRegion, b: LabRegion) -> Fault:
-    """A peering that carries less than both networks behind it. Whoever sends too much is told so."""
+def _hop_lowered(a: LabRegion, b: LabRegion) -> Fault:
     return Fault(
         name="mtu-lowered-on-a-hop",
-        summary=f"the peering of {a.name} and {b.name} carries {NARROW} bytes, and says so",
+        summary=f"the peering of {a.name} and {b.name} has an MTU of {NARROW}; PMTU discovery works",
         layer=Layer.MTU,
         requirement="NET-MTU-001",
-        steps=lowered(a, b),
+        steps=_lower_peering_mtu(a, b),
         confirm=_too_large(a.nodes[-1], b.nodes[-1]),
         follows=_SPEED,
     )
 
 
 def sizes_swallowed(a: LabRegion, b: LabRegion, follows: frozenset[str]) -> Fault:
-    """As above, but the messages that would tell the senders are filtered: a black hole for nodes."""
-    messages = "icmp type destination-unreachable icmp code frag-needed counter drop;"
+    """Return a PMTU black hole between nodes: a reduced MTU without ICMP Fragmentation Needed (RFC 2923)."""
+    rule = "icmp type destination-unreachable icmp code frag-needed counter drop;"
     return Fault(
         name="frag-needed-filtered",
-        summary=f"the peering of {a.name} and {b.name} carries {NARROW} bytes, and its errors are dropped",
+        summary=f"the peering of {a.name} and {b.name} has an MTU of {NARROW} and drops ICMP Fragmentation Needed",
         layer=Layer.MTU,
         requirement="NET-MTU-001",
         steps=(
-            *lowered(a, b),
+            *_lower_peering_mtu(a, b),
             *(
                 Filter(
                     router(region),
-                    f"  chain output {{ type filter hook output priority -10; {messages} }}\n"
-                    f"  chain forward {{ type filter hook forward priority -10; {messages} }}",
+                    f"  chain output {{ type filter hook output priority -10; {rule} }}\n"
+                    f"  chain forward {{ type filter hook forward priority -10; {rule} }}",
                 )
                 for region in (a, b)
             ),
@@ -62,31 +61,27 @@ def sizes_swallowed(a: LabRegion, b: LabRegion, follows: frozenset[str]) -> Faul
     )
 
 
-def outer_packets_whole(a: LabRegion, b: LabRegion, marks: Sequence[Step], confirm: Confirm) -> Fault:
-    """Outer packets that must not be fragmented, on a path that is too narrow for them: a black hole for pods.
+def outer_packets_whole(a: LabRegion, b: LabRegion, steps: Sequence[Step], confirm: Confirm) -> Fault:
+    """Return a PMTU black hole between pods: tunnel packets with DF exceed the MTU of the peering.
 
-    Args:
-        a: the region whose nodes send them.
-        b: the region that the narrow peering leads to.
-        marks: what makes the nodes set the DF bit in the outer header.
-        confirm: that they do.
+    `steps` make the nodes of `a` set DF in the outer header, and `confirm` verifies that they do.
     """
     return Fault(
         name="outer-packets-not-fragmented",
-        summary=f"nodes of {a.name} forbid to fragment their tunnels' packets; the peering to {b.name} is too narrow",
+        summary=f"nodes in {a.name} set DF on tunnel packets that exceed the MTU of the peering to {b.name}",
         layer=Layer.MTU,
         requirement="NET-MTU-002",
-        steps=(*lowered(a, b), *marks),
+        steps=(*_lower_peering_mtu(a, b), *steps),
         confirm=lambda control: confirm(control) and _too_large(a.nodes[-1], b.nodes[-1])(control),
         follows=_SPEED | {"NET-MTU-001", "NET-MTU-003"},
     )
 
 
 def tunnel_narrower_than_pods(nodes: Sequence[LabNode], steps: Sequence[Step], confirm: Confirm) -> Fault:
-    """Tunnels that take less than the pods were told: the node refuses, and says so."""
+    """Return the fault for steps that lower the tunnel MTU below the pod MTU."""
     return Fault(
         name="tunnel-mtu-below-pod-mtu",
-        summary=f"the tunnels of {nodes[0].region} take {NARROW - 50} bytes, its pods send more",
+        summary=f"the tunnel MTU in {nodes[0].region} is {NARROW - 50}, below the pod MTU",
         layer=Layer.MTU,
         requirement="NET-MTU-002",
         steps=tuple(steps),
@@ -95,10 +90,10 @@ def tunnel_narrower_than_pods(nodes: Sequence[LabNode], steps: Sequence[Step], c
 
 
 def pods_too_large(region: LabRegion, steps: Sequence[Step], confirm: Confirm) -> Fault:
-    """Pods that were told to fill the underlay's packets, with no room for a header."""
+    """Return the fault for steps that raise the pod MTU to the underlay MTU."""
     return Fault(
         name="pod-mtu-too-large",
-        summary=f"the MTU of pods in {region.name} is the underlay's: full packets have no room for the header",
+        summary=f"the pod MTU in {region.name} equals the underlay MTU, ignoring the encapsulation overhead",
         layer=Layer.MTU,
         requirement="NET-MTU-001",
         steps=tuple(steps),
@@ -108,25 +103,24 @@ def pods_too_large(region: LabRegion, steps: Sequence[Step], confirm: Confirm) -
 
 
 def pods_unequal(region: LabRegion, steps: Sequence[Step], confirm: Confirm) -> Fault:
-    """One cluster that was given a smaller MTU than the others."""
+    """Return the fault for steps that lower the pod MTU of one cluster."""
     return Fault(
         name="pod-mtu-unequal",
-        summary=f"pods of {region.name} were given a smaller MTU than those of the other clusters",
+        summary=f"the pod MTU in {region.name} is lower than in the other clusters",
         layer=Layer.MTU,
         requirement="NET-MTU-008",
         steps=tuple(steps),
         confirm=confirm,
-        # Pods elsewhere send what the smaller ones cannot take.
+        # Remote pods send packets that exceed this MTU.
         follows=frozenset({"NET-MTU-002"}),
     )
 
 
-def transfers_starved(source: LabRegion, target: LabRegion) -> Fault:
-    """A filter that has had enough of large segments: transfers begin well and stand still then."""
+def _transfers_stall(source: LabRegion, target: LabRegion) -> Fault:
     match = f"{between(source, target)} meta l4proto tcp meta length > 1000"
     return Fault(
         name="transfers-stall",
-        summary=f"nodes of {source.name} forward half a megabyte of large TCP segments to {target.name}, and no more",
+        summary=f"nodes in {source.name} drop large TCP segments to {target.name} after 500 kB",
         layer=Layer.MTU,
         requirement="NET-MTU-003",
         steps=dropped_in(source, f"{match} quota over 500 kbytes"),
@@ -135,12 +129,11 @@ def transfers_starved(source: LabRegion, target: LabRegion) -> Fault:
     )
 
 
-def large_rows_starved(source: LabRegion) -> Fault:
-    """A policer that lets few full segments a second through to the database: small rows do not notice it."""
+def _large_rows_throttled(source: LabRegion) -> Fault:
     match = f"ip saddr {source.plan.pod_cidr} tcp dport {DatabasePlan().sql_port} meta length > 1000"
     return Fault(
         name="large-rows-throttled",
-        summary=f"nodes of {source.name} forward 100 kB a second of large segments to the database, and drop the rest",
+        summary=f"nodes in {source.name} police large TCP segments to the database at 100 kB/s",
         layer=Layer.MTU,
         requirement="NET-MTU-010",
         steps=dropped_in(source, f"{match} limit rate over 100 kbytes/second burst 300 kbytes"),
@@ -150,10 +143,10 @@ def large_rows_starved(source: LabRegion) -> Fault:
 
 
 def flannel_left(node: LabNode) -> Fault:
-    """The bridge that Flannel puts its pods on."""
+    """Return a fault that adds Flannel's `cni0` bridge to a node."""
     return Fault(
         name="flannel-left-behind",
-        summary=f"{node.name} still has the bridge of Flannel, which k3s brings unless it is told not to",
+        summary=f"{node.name} still has the bridge of Flannel, which k3s installs by default",
         layer=Layer.CONTROL,
         requirement="NET-MTU-011",
         steps=(Command(place(node), ("ip", "link", "add", "cni0", "type", "bridge"), ("ip", "link", "del", "cni0")),),
@@ -162,14 +155,14 @@ def flannel_left(node: LabNode) -> Fault:
     )
 
 
-def lowered(a: LabRegion, b: LabRegion) -> tuple[Step, ...]:
-    """Both ends of a peering take less. When it is mended, what nodes have learnt of the path is forgotten."""
+def _lower_peering_mtu(a: LabRegion, b: LabRegion) -> tuple[Step, ...]:
+    """Lower the MTU at both ends of a peering. Healing also flushes the nodes' PMTU caches."""
     flush = ("ip", "route", "flush", "cache")
     return (
         *(Command(place(node), ("true",), flush) for region in (a, b) for node in region.nodes),
         *(
-            Command(router(here), _set_mtu(there.name, NARROW), _set_mtu(there.name, UNDERLAY_MTU))
-            for here, there in ((a, b), (b, a))
+            Command(router(local), _set_mtu(remote.name, NARROW), _set_mtu(remote.name, UNDERLAY_MTU))
+            for local, remote in ((a, b), (b, a))
         ),
     )
 
@@ -179,7 +172,7 @@ def _set_mtu(device: str, mtu: int) -> tuple[str, ...]:
 
 
 def _too_large(source: LabNode, target: LabNode) -> Confirm:
-    """A packet that fits the devices of both nodes is not answered, while a smaller one is."""
+    """Confirm with DF pings that the PMTU between two nodes is exactly `LOW_MTU`."""
 
     def passes(control: Control, size: int) -> bool:
         ping = ["ping", "-M", "do", "-c", "1", "-W", "1", "-s", str(size - _HEADERS), str(target.address)]

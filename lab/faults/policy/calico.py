@@ -1,4 +1,4 @@
-"""Faults of Calico's policy objects, and of what Calico knows of other clusters' pods (NET-POL)."""
+"""Network policy faults on Calico (NET-POL): policy objects, tiers and federated endpoint identity."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ _SET_OF_OHIO = SetOf(EAST, OHIO, database_pod(LAB, OHIO))
 FAULTS: tuple[Fault, ...] = (
     Fault(
         name="policy-extra-port",
-        summary=f"{OHIO.name} takes TCP {_UNUSED} from the database of {EAST.name}, and nobody asked for it",
+        summary=f"{OHIO.name} allows the unplanned port TCP {_UNUSED} from the database in {EAST.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-007",
         steps=for_both("TCP", _UNUSED),
@@ -69,7 +69,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-udp-left-open",
-        summary=f"{OHIO.name} takes UDP {_SQL} from the database of {EAST.name}: the right port, the wrong protocol",
+        summary=f"{OHIO.name} allows UDP {_SQL}, in addition to TCP, from the database in {EAST.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-007",
         steps=for_both("UDP", _SQL),
@@ -77,7 +77,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-allows-unauthorized-pods",
-        summary=f"a policy that was only for a test lets every pod reach the database of {OHIO.name}",
+        summary=f"a leftover test policy allows every pod to reach the database in {OHIO.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-011",
         steps=(
@@ -98,7 +98,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-egress-left-open",
-        summary=f"the policy of {EAST.name} is about what comes in only",
+        summary=f"the policy of {EAST.name} applies only to ingress",
         layer=Layer.POLICY,
         requirement="NET-POL-013",
         steps=(Edited(EAST.name, POLICY, lambda _policy: {"spec": {"types": ["Ingress"], "egress": None}}),),
@@ -107,7 +107,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-egress-to-another-role",
-        summary=f"database pods of {EAST.name} may call whatever wears their store's label there, at every port",
+        summary=f"database pods in {EAST.name} may connect to any port of local pods with the DCS label",
         layer=Layer.POLICY,
         requirement="NET-POL-013",
         steps=(
@@ -122,12 +122,12 @@ FAULTS: tuple[Fault, ...] = (
                 ),
             ),
         ),
-        # Without the database nobody wears that label yet: nodes have a rule for it once the trial's pods come.
+        # Without a database no pod has this label, so nodes program the rule only once the test pods exist.
         confirm=lambda control: len((control.get(EAST.name, POLICY) or {})["spec"]["egress"]) == 5,
     ),
     Fault(
         name="policy-impossible-selector",
-        summary=f"{EAST.name} lets in who is of {OHIO.name} and of {WEST.name} at once",
+        summary=f"an ingress selector in {EAST.name} requires a pod to be in both {OHIO.name} and {WEST.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-003",
         steps=(edited(EAST, ingress=lambda rules: [rules[0] | {"source": {"selector": _IMPOSSIBLE}}, *rules[1:]]),),
@@ -136,7 +136,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-selector-matches-nothing",
-        summary=f"{OHIO.name} lets in the metrics scraper by a label that no pod has",
+        summary=f"{OHIO.name} selects the metrics scraper by a label that no pod has",
         layer=Layer.POLICY,
         requirement="NET-POL-004",
         steps=(
@@ -157,7 +157,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-missing-in-one-cluster",
-        summary=f"nobody has applied the policy in {WEST.name}: it is not copied from cluster to cluster",
+        summary=f"the policy is not applied in {WEST.name}; policies are not federated",
         layer=Layer.POLICY,
         requirement="NET-POL-014",
         steps=(Delete(WEST.name, POLICY),),
@@ -166,7 +166,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-higher-tier-allows-all",
-        summary=f"a tier in front of all others allows everything in {OHIO.name}",
+        summary=f"the first tier in {OHIO.name} allows all traffic",
         layer=Layer.POLICY,
         requirement="NET-POL-011",
         steps=(
@@ -195,12 +195,12 @@ FAULTS: tuple[Fault, ...] = (
             ),
         ),
         confirm=says(OHIO, TABLE, "gnp/migration.allow-all/ingress/0"),
-        # The rules behind it decide nothing any more.
+        # The tier shadows all later rules.
         follows=DENIALS | {"NET-POL-004"},
     ),
     Fault(
         name="policy-omits-local-region",
-        summary=f"the policy of {EAST.name} allows the database pods of the other regions, and forgets its own",
+        summary=f"the policy of {EAST.name} allows remote database pods but not local ones",
         layer=Layer.POLICY,
         requirement="NET-POL-008",
         steps=(
@@ -217,17 +217,17 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-dns-udp-blocked",
-        summary=f"database pods of {EAST.name} may ask DNS over TCP only",
+        summary=f"database pods in {EAST.name} may query DNS only over TCP",
         layer=Layer.POLICY,
         requirement="NET-POL-009",
         steps=(edited(EAST, egress=without_dns("UDP")),),
         confirm=says(EAST, TABLE, "udp dport 53", present=False),
-        # Resolvers ask over UDP first: to the database's pods there, no name leads anywhere.
+        # Resolvers try UDP first, so these pods resolve no names.
         follows=frozenset({"NET-DNS-007"}),
     ),
     Fault(
         name="policy-dns-tcp-blocked",
-        summary=f"database pods of {WEST.name} may ask DNS over UDP only: what is truncated stays so",
+        summary=f"database pods in {WEST.name} may query DNS only over UDP and cannot retry truncated responses",
         layer=Layer.POLICY,
         requirement="NET-POL-009",
         steps=(edited(WEST, egress=without_dns("TCP")),),
@@ -235,7 +235,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-clients-blocked",
-        summary=f"{WEST.name} lets clients in by a label that they do not have",
+        summary=f"{WEST.name} selects clients by a label that they do not have",
         layer=Layer.POLICY,
         requirement="NET-POL-012",
         steps=(edited(WEST, ingress=selecting(_CLIENT, 'app == "cockroachdb-clients"')),),
@@ -244,7 +244,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-console-blocked-one-way",
-        summary=f"{OHIO.name} denies TCP {_CONSOLE} to the database pods of {EAST.name}, and to nobody else",
+        summary=f"{OHIO.name} denies TCP {_CONSOLE} only from the database pods in {EAST.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-006",
         steps=(Create(OHIO.name, POLICIES, deny("ingress", "source", EAST, _CONSOLE)),),
@@ -253,7 +253,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-sql-blocked-one-way",
-        summary=f"database pods of {EAST.name} may not call those of {WEST.name}, which may call them",
+        summary=f"SQL from database pods in {EAST.name} to {WEST.name} is denied; the reverse is allowed",
         layer=Layer.POLICY,
         requirement="NET-POL-005",
         steps=(Create(EAST.name, POLICIES, deny("egress", "destination", WEST, _SQL)),),
@@ -290,7 +290,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-field-misspelt",
-        summary=f"the policy of {OHIO.name} was applied with a field that Calico does not know, and came in without it",
+        summary=f"the API server pruned a misspelt field from the policy of {OHIO.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-022",
         steps=(Edited(OHIO.name, POLICY, misspelt),),
@@ -304,12 +304,12 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="federation-cannot-read-pods",
-        summary=f"the account that other clusters use in {OHIO.name} may not read pods any more",
+        summary=f"the federation ServiceAccount in {OHIO.name} lacks permission to read pods",
         layer=Layer.CONTROL,
         requirement="NET-POL-016",
         steps=(
             Edited(OHIO.name, _FEDERATION_ROLE, blind),
-            # A watch that is open stays open: it shows when Typha begins anew.
+            # RBAC changes do not affect an open watch, so restart Typha.
             Patch(EAST.name, _TYPHA, {"spec": {"template": {"metadata": {"annotations": {"restarted": "now"}}}}}),
         ),
         confirm=says(EAST, TABLE, _OHIO_ADDRESSES, present=False),
@@ -317,7 +317,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-network-set-stale",
-        summary=f"{EAST.name} knows a database pod of {OHIO.name} by a network set from before it moved",
+        summary=f"a GlobalNetworkSet in {EAST.name} has the previous IP of a database pod in {OHIO.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-016",
         steps=(_SET_OF_OHIO, PodRestarted(OHIO, database_pod(LAB, OHIO))),
@@ -326,7 +326,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-allows-spoofing",
-        summary=f"nodes of {WEST.name} have lost the rule that pods send with their own addresses only",
+        summary=f"nodes in {WEST.name} lack the anti-spoofing rule for pod source addresses",
         layer=Layer.POLICY,
         requirement="NET-POL-011",
         steps=tuple(

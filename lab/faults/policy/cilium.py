@@ -1,4 +1,4 @@
-"""Faults of Cilium's policy objects, and of how its agents hold to them (NET-POL)."""
+"""Network policy faults on Cilium (NET-POL): policy objects and enforcement modes."""
 
 from __future__ import annotations
 
@@ -68,11 +68,11 @@ DATABASE_SHUT_OUT = frozenset(
         "NET-POL-021",
     }
 )
-"""What a database tells of that cannot talk to itself, to its store, or to DNS."""
+"""Affected when database pods cannot reach their peers, the DCS or DNS."""
 
 
 def _restarted(region: LabRegion, **settings: str) -> Step:
-    """Other settings for the region's agents, which read them at their start."""
+    """Change cilium-config and restart the agents, which read it only at start-up."""
     return Restarted(Patch(region.name, CONFIG, {"data": settings}), region.name, (AGENT,))
 
 
@@ -87,7 +87,7 @@ _QUARANTINE = denial(_STRANGERS, EASTUS, 8080, ingress=[{"fromEntities": ["all"]
 _LET_CLIENTS_IN: dict[str, Any] = {
     "apiVersion": "cilium.io/v2",
     "kind": "CiliumNetworkPolicy",
-    "metadata": {"name": "let-clients-in"},
+    "metadata": {"name": "allow-clients"},
     "spec": {
         "endpointSelector": {"matchLabels": {"app": "cockroachdb"}},
         "ingress": [
@@ -109,7 +109,7 @@ _LET_CLIENTS_IN: dict[str, Any] = {
 FAULTS: tuple[Fault, ...] = (
     Fault(
         name="policy-extra-port",
-        summary=f"the policy of {WESTUS.name} opens port {_STRAY_PORT} between database pods, too",
+        summary=f"the policy of {WESTUS.name} allows the unplanned port {_STRAY_PORT} between database pods",
         layer=Layer.POLICY,
         requirement="NET-POL-007",
         steps=(
@@ -119,12 +119,12 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-allows-unlabelled-pods",
-        summary=f"the policy of {EASTUS.name} asks of clients where they are, and not who they are",
+        summary=f"the policy of {EASTUS.name} selects clients only by cluster and namespace",
         layer=Layer.POLICY,
         requirement="NET-POL-011",
         steps=(changed(EASTUS, ingress=of_anybody(FROM_CLIENTS)),),
         confirm=api_has(EASTUS, of_anybody(FROM_CLIENTS)),
-        # Strangers who are given a label later got in before.
+        # The pods of the label change test are allowed before they get the label.
         follows=frozenset({"NET-POL-015"}),
     ),
     Fault(
@@ -137,7 +137,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-without-egress",
-        summary=f"the policy of {WESTUS.name} has no rules for what database pods send",
+        summary=f"the policy of {WESTUS.name} has no egress rules",
         layer=Layer.POLICY,
         requirement="NET-POL-013",
         steps=(Patch(WESTUS.name, POLICY, {"spec": {"egress": None}}),),
@@ -146,7 +146,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-selector-contradicts-itself",
-        summary=f"peers of {EASTUS.name}'s policy must be of a region and must not",
+        summary=f"a peer selector in {EASTUS.name} both requires and excludes the same regions",
         layer=Layer.POLICY,
         requirement="NET-POL-003",
         steps=(
@@ -160,7 +160,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-missing-in-a-cluster",
-        summary=f"{EUROPE.name} was forgotten when the policies were applied",
+        summary=f"the policy is not applied in {EUROPE.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-014",
         steps=(Delete(EUROPE.name, POLICY),),
@@ -169,7 +169,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-selector-matches-nothing",
-        summary=f"{WESTUS.name} lets the metrics scraper in by a label that no pod has",
+        summary=f"{WESTUS.name} selects the metrics scraper by a label that no pod has",
         layer=Layer.POLICY,
         requirement="NET-POL-004",
         steps=(changed(WESTUS, ingress=for_a_scraper),),
@@ -191,7 +191,7 @@ FAULTS: tuple[Fault, ...] = (
     restarted_member_stopped(LAB, WESTUS, changed(WESTUS, egress=only_dns), node_lacks(WESTUS, "dport 2379")),
     Fault(
         name="policy-only-audited",
-        summary=f"the agents of {WESTUS.name} only note what policy would have stopped",
+        summary=f"agents in {WESTUS.name} run in policy audit mode",
         layer=Layer.POLICY,
         requirement="NET-POL-011",
         steps=(_restarted(WESTUS, **{"policy-audit-mode": "true"}),),
@@ -200,7 +200,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-never-enforced",
-        summary=f"the agents of {EASTUS.name} are set to enforce no policy",
+        summary=f"policy enforcement is disabled in {EASTUS.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-013",
         steps=(_restarted(EASTUS, **{"enable-policy": "never"}),),
@@ -209,17 +209,17 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-peers-of-any-cluster",
-        summary=f"peers of {WESTUS.name}'s policy do not say of which cluster they are",
+        summary=f"peer selectors in the policy of {WESTUS.name} omit the cluster",
         layer=Layer.POLICY,
         requirement="NET-POL-019",
         steps=(changed(WESTUS, ingress=of_no_cluster, egress=of_no_cluster),),
         confirm=api_has(WESTUS, of_no_cluster),
-        # What may be called in the own cluster may be called in all of them then.
+        # Egress rules for local peers then match peers in every cluster.
         follows=frozenset({"NET-POL-013"}),
     ),
     Fault(
         name="policy-peer-namespace-implicit",
-        summary=f"a policy of {EASTUS.name} lets clients in that it takes for its own namespace's",
+        summary=f"a client selector in {EASTUS.name} omits the namespace, so it defaults to the policy's own",
         layer=Layer.POLICY,
         requirement="NET-POL-020",
         steps=(Create(EASTUS.name, _NAMESPACED, _LET_CLIENTS_IN),),
@@ -228,7 +228,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-omits-local-region",
-        summary=f"the policy of {EASTUS.name} lets in database pods of the other regions only",
+        summary=f"the policy of {EASTUS.name} allows remote database pods but not local ones",
         layer=Layer.POLICY,
         requirement="NET-POL-008",
         steps=(changed(EASTUS, ingress=unless(FROM_DATABASE, "geography", EASTUS.name)),),
@@ -246,7 +246,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-blocks-clients",
-        summary=f"the policy of {EUROPE.name} lets no clients in",
+        summary=f"the policy of {EUROPE.name} has no ingress rule for clients",
         layer=Layer.POLICY,
         requirement="NET-POL-012",
         steps=(changed(EUROPE, ingress=without(FROM_CLIENTS)),),
@@ -255,7 +255,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-blocks-sql-one-way",
-        summary=f"database pods of {EASTUS.name} may not begin what goes to port 26257",
+        summary=f"database pods in {EASTUS.name} may not connect to port 26257",
         layer=Layer.POLICY,
         requirement="NET-POL-005",
         steps=(changed(EASTUS, egress=without_port(TO_DATABASE, 26257)),),
@@ -264,7 +264,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-blocks-console-one-way",
-        summary=f"database pods of {WESTUS.name} let nobody of the database in at port 8080",
+        summary=f"database pods in {WESTUS.name} deny port 8080 from other database pods",
         layer=Layer.POLICY,
         requirement="NET-POL-006",
         steps=(changed(WESTUS, ingress=without_port(FROM_DATABASE, 8080)),),
@@ -273,7 +273,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-denied-by-another",
-        summary=f"a policy of {EASTUS.name} denies what its neighbour allows: SQL from {WESTUS.name}",
+        summary=f"a deny policy in {EASTUS.name} overrides the rule that allows SQL from {WESTUS.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-005",
         steps=(Create(EASTUS.name, POLICIES, _DENIAL),),
@@ -282,7 +282,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-remote-pods-unknown",
-        summary=f"{WESTUS.name} does not tell the other clusters of the pods in its database's namespace",
+        summary=f"{WESTUS.name} does not export the endpoints of its database namespace",
         layer=Layer.POLICY,
         requirement="NET-POL-016",
         steps=(
@@ -297,7 +297,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="policy-with-a-misspelt-field",
-        summary=f"a field of {EUROPE.name}'s policy was misspelt and thrown away, and with it whom a rule is for",
+        summary=f"the API server pruned a misspelt peer selector from the policy of {EUROPE.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-022",
         steps=(misspelt_as_applied(EUROPE),),

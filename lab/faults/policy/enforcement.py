@@ -1,7 +1,4 @@
-"""Faults of policy that look the same on every mesh: labels, enforcement that is dead, senders that are hidden.
-
-What is wrong in policy objects is each product's own, and stands with its profile.
-"""
+"""Network policy faults on any CNI (NET-POL): missing labels, broken enforcement and SNAT."""
 
 from __future__ import annotations
 
@@ -38,7 +35,7 @@ MEMBER_STOPPED = BETWEEN_REGIONS | {
     "NET-POL-008",
     "NET-POL-010",
 }
-"""What goes with a member that policy keeps from starting, beside the database: its name, and rules that are for it."""
+"""DNS and policy requirements affected when policy prevents a database member from starting."""
 
 _USUAL_PORT = 5432
 
@@ -46,33 +43,32 @@ UNDECLARED_CIDR, UNDECLARED_PORT = "198.51.100.77/32", 41234
 
 
 def faults(lab: LabTopology) -> tuple[Fault, ...]:
-    """The faults of this module for that lab."""
+    """Return the faults that do not edit policy objects."""
     table, pod_devices = (CALICO_TABLE, "cali") if lab.cni is Cni.CALICO_BGP else (CILIUM_TABLE, "lxc")
-    east, ohio, west, *_ = lab.regions
+    first, second, third, *_ = lab.regions
     return (
-        label_missing_from_template(lab, ohio),
-        label_missing_on_a_pod(lab, west),
-        enforcement_dead(west, table),
-        rules_stuck(west, table),
-        open_through_node_ports(west, table),
-        outlived_by_a_firewall(ohio, east),
-        sender_hidden(lab, east, ohio),
-        readiness_blocked(lab, ohio, pod_devices),
+        _label_missing_from_template(lab, second),
+        _label_missing_on_a_pod(lab, third),
+        _not_enforced(third, table),
+        _rules_stuck(third, table),
+        _open_through_node_ports(third, table),
+        _masked_host_firewall(second, first),
+        _source_nat(lab, first, second),
+        _readiness_blocked(lab, second, pod_devices),
     )
 
 
-def label_missing_from_template(lab: LabTopology, region: LabRegion) -> Fault:
-    """The pods that are there keep it, and the next ones come without it."""
+def _label_missing_from_template(lab: LabTopology, region: LabRegion) -> Fault:
     plan, label = database_of(lab.plan), _label(lab)
     path = f"/apis/apps/v1/namespaces/{plan.namespace(region.name)}/statefulsets/{plan.service}"
     keys = ("spec", "template", "metadata", "labels")
     return Fault(
         name="policy-label-not-in-template",
-        summary=f"the database pods of {region.name} were labelled by hand, and their template was not",
+        summary=f"database pods in {region.name} have the label {label}, but their template does not",
         layer=Layer.POLICY,
         requirement="NET-POL-002",
         steps=(
-            # Nobody restarts the pods yet: that is what makes the mistake wait for the next night.
+            # Prevent a rollout, so that the fault stays latent.
             Patch(region.name, path, {"spec": {"updateStrategy": {"type": "OnDelete"}}}),
             Patch(region.name, path, {"spec": {"template": {"metadata": {"labels": {label: None}}}}}),
         ),
@@ -80,26 +76,24 @@ def label_missing_from_template(lab: LabTopology, region: LabRegion) -> Fault:
     )
 
 
-def label_missing_on_a_pod(lab: LabTopology, region: LabRegion) -> Fault:
-    """A database pod that policy takes for any other."""
+def _label_missing_on_a_pod(lab: LabTopology, region: LabRegion) -> Fault:
     label = _label(lab)
     return Fault(
         name="policy-label-missing-on-a-pod",
-        summary=f"a database pod of {region.name} has lost its label {label}, and with it its protection",
+        summary=f"a database pod in {region.name} lacks the label {label}, so the policy does not select it",
         layer=Layer.POLICY,
         requirement="NET-POL-002",
         steps=(Patch(region.name, database_pod(lab, region), {"metadata": {"labels": {label: None}}}),),
         confirm=object_says(region.name, database_pod(lab, region), ("metadata", "labels", label), None),
-        # Nobody knows it for one of the database: it may not be called by the others, and may be by strangers.
+        # Its peers may no longer connect to it, and unauthorized clients may.
         follows=BETWEEN_REGIONS | DENIALS | {"NET-POL-004", "NET-POL-008", "NET-POL-012", "NET-POL-014"},
     )
 
 
-def enforcement_dead(region: LabRegion, table: str) -> Fault:
-    """The objects are all there, and nothing does what they say."""
+def _not_enforced(region: LabRegion, table: str) -> Fault:
     return Fault(
         name="policy-not-enforced",
-        summary=f"a firewall script on the nodes of {region.name} throws away the rules that policy comes to",
+        summary=f"a firewall script on the nodes of {region.name} flushes the policy rules",
         layer=Layer.POLICY,
         requirement="NET-POL-011",
         steps=tuple(Meddling(node, table, FLUSHER) for node in region.nodes),
@@ -108,42 +102,41 @@ def enforcement_dead(region: LabRegion, table: str) -> Fault:
     )
 
 
-def rules_stuck(region: LabRegion, table: str) -> Fault:
-    """What holds when the mistake begins goes on, and nothing that comes later counts."""
+def _rules_stuck(region: LabRegion, table: str) -> Fault:
     node = region.nodes[1]
-    # Another chain each time: one that was added before the script had begun is among what it keeps.
-    chain = f"chain {table} seen$$"
-    probe = f"nft add {chain}; for look in $(seq 30); do sleep 0.1; nft list {chain} || exit 0; done; exit 1"
+    # Use a new chain per attempt: a chain added before the script started is part of its snapshot.
+    chain = f"chain {table} canary$$"
+    probe = f"nft add {chain}; for attempt in $(seq 30); do sleep 0.1; nft list {chain} || exit 0; done; exit 1"
     return Fault(
         name="policy-rules-stuck",
-        summary=f"a script on the nodes of {region.name} puts policy's rules back to what they were",
+        summary=f"a script on the nodes of {region.name} reverts every update of the policy rules",
         layer=Layer.POLICY,
         requirement="NET-POL-015",
-        steps=tuple(Meddling(each, table, KEEPER) for each in region.nodes),
+        steps=tuple(Meddling(target, table, KEEPER) for target in region.nodes),
         confirm=lambda control: control.run(place(node), ["sh", "-c", probe], check=False).code == 0,
-        # Whoever has come since is known to nobody there, and may not call: such are the pods that it is tried with.
+        # The frozen rules deny all pods created later, including the test pods.
         follows=BETWEEN_REGIONS | DENIALS - {"NET-POL-015"} | {"NET-POL-008", "NET-POL-012"},
     )
 
 
-def open_through_node_ports(region: LabRegion, table: str) -> Fault:
-    """kube-proxy's rules come before policy's, as they do in Calico with `chainInsertMode: Append`."""
+def _open_through_node_ports(region: LabRegion, table: str) -> Fault:
+    """Evaluate kube-proxy's rules before policy, as Calico does with `chainInsertMode: Append`."""
     return Fault(
         name="policy-open-through-node-ports",
-        summary=f"nodes of {region.name} let in what came by their node ports before policy is asked",
+        summary=f"nodes in {region.name} accept NodePort traffic before evaluating policy",
         layer=Layer.POLICY,
         requirement="NET-POL-011",
         steps=tuple(Meddling(node, table, LET_IN_FIRST) for node in region.nodes),
-        # A node without pods that policy is about has no rules, until one comes.
+        # A node has no rules until it runs a pod that a policy selects.
         confirm=says(region, table, LET_IN),
     )
 
 
-def outlived_by_a_firewall(source: LabRegion, target: LabRegion) -> Fault:
-    """Nobody notices while the policy denies the same: what it covers up shows when it goes."""
+def _masked_host_firewall(source: LabRegion, target: LabRegion) -> Fault:
+    """Drop a port that the policy also denies, which becomes visible only when the policy is removed."""
     return Fault(
         name="policy-masks-host-firewall",
-        summary=f"nodes of {source.name} have a rule of their own against PostgreSQL's port towards {target.name}",
+        summary=f"a host firewall in {source.name} drops TCP {_USUAL_PORT} to {target.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-017",
         steps=dropped_in(source, f"{between(source, target)} tcp dport {_USUAL_PORT}"),
@@ -152,29 +145,27 @@ def outlived_by_a_firewall(source: LabRegion, target: LabRegion) -> Fault:
     )
 
 
-def sender_hidden(lab: LabTopology, source: LabRegion, target: LabRegion) -> Fault:
-    """The callers of the database hide behind their nodes, whom no policy knows."""
+def _source_nat(lab: LabTopology, source: LabRegion, target: LabRegion) -> Fault:
     ports = ", ".join(map(str, database_of(lab.plan).ports))
     rule = f"{between(source, target)} tcp dport {{ {ports} }} counter masquerade"
     return Fault(
         name="policy-source-nat",
-        summary=f"nodes of {source.name} put their own address on what goes to the database of {target.name}",
+        summary=f"nodes in {source.name} apply SNAT to traffic for the database in {target.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-005",
         steps=filtered_in(source, f"  chain postrouting {{ type nat hook postrouting priority 90; {rule}; }}"),
         confirm=table_is_loaded(place(source.nodes[1])),
-        # Remote clients are clients too, and strangers are stopped for another reason than they should be.
+        # SNAT also affects remote clients, and unauthorized clients are denied for the wrong reason.
         follows=DENIALS | {"NET-POL-006", "NET-POL-001", "NET-POL-012", "NET-POD-004"},
     )
 
 
-def readiness_blocked(lab: LabTopology, region: LabRegion, pod_devices: str) -> Fault:
-    """The kubelets cannot ask the database's pods how they are."""
+def _readiness_blocked(lab: LabTopology, region: LabRegion, pod_devices: str) -> Fault:
     port = database_of(lab.plan).console_port
     rule = f'oifname "{pod_devices}*" tcp dport {port} ct state new counter drop'
     return Fault(
         name="policy-blocks-readiness",
-        summary=f"nodes of {region.name} do not reach the health port of their own pods",
+        summary=f"kubelets in {region.name} cannot reach the readiness port of their pods",
         layer=Layer.POLICY,
         requirement="NET-POL-010",
         steps=filtered_in(region, f"  chain output {{ type filter hook output priority -10; {rule}; }}"),
@@ -187,11 +178,11 @@ def readiness_blocked(lab: LabTopology, region: LabRegion, pod_devices: str) -> 
 def undeclared_allow_rules(
     region: LabRegion, policy: str, *, namespace: Step, address: Step, port: Step
 ) -> tuple[Fault, ...]:
-    """Three rules that no sampled probe meets, so that only the remainder of the objects shows them.
+    """Return three faults that no sampled probe hits and only static analysis of the policy detects.
 
     Args:
-        region: whose policy gets the rule.
-        policy: its API path.
+        region: the region whose policy is edited.
+        policy: API path of the policy.
         namespace: allows ingress from the namespace `default`.
         address: allows egress to `UNDECLARED_CIDR`.
         port: allows `UNDECLARED_PORT` between database pods.
@@ -215,47 +206,38 @@ def undeclared_allow_rules(
 
 
 def others_closed(
-    region: LabRegion, caller: LabRegion, policies: str, policy: dict[str, Any], follows: frozenset[str] = frozenset()
+    region: LabRegion, source: LabRegion, policies: str, policy: dict[str, Any], follows: frozenset[str] = frozenset()
 ) -> Fault:
-    """A policy about pods that are none of the database.
+    """Return a fault that denies traffic from `source` to non-database pods in `region`.
 
-    Args:
-        region: whose pods it closes.
-        caller: to whose pods.
-        policies: the API path that policies of its kind stand at.
-        policy: the object.
-        follows: what goes with it, beyond what cannot be told of a denial without its control.
+    The manifest `policy` is created at the API path `policies`.
     """
     name = policy["metadata"]["name"]
     return Fault(
         name="policy-isolates-other-pods",
-        summary=f"{region.name} has begun to close pods that are none of the database to {caller.name}",
+        summary=f"{region.name} denies traffic from {source.name} to non-database pods",
         layer=Layer.POLICY,
         requirement="NET-POL-001",
         steps=(Create(region.name, policies, policy),),
         confirm=object_is_there(region.name, f"{policies}/{name}"),
-        # For a moment there may be no such pod at all.
+        # The selector may briefly match no pod.
         follows=DENIALS | follows | {"NET-POL-004"},
     )
 
 
-def restarted_member_stopped(lab: LabTopology, region: LabRegion, only_dns: Step, cut: Confirm) -> Fault:
-    """A policy that open connections outlive, and a new member does not come up under.
+def restarted_member_stopped(lab: LabTopology, region: LabRegion, only_dns: Step, enforced: Confirm) -> Fault:
+    """Return a fault whose policy spares established connections but prevents a member from restarting.
 
-    Args:
-        lab: where it is planted.
-        region: whose policy it is.
-        only_dns: the change of the policy.
-        cut: the first member's node enforces it.
+    `only_dns` restricts egress to DNS, and `enforced` confirms that the nodes have programmed it.
     """
     pod = database_pod(lab, region)
     return Fault(
         name="policy-stops-a-restarted-member",
-        summary=f"the policy of {region.name} lets the database ask DNS and nothing else, which shows when it restarts",
+        summary=f"the policy of {region.name} allows only DNS egress, so a restarted member never becomes Ready",
         layer=Layer.POLICY,
         requirement="NET-POL-021",
         steps=(only_dns, PodRestarted(region, pod)),
-        confirm=all_of(cut, is_not_ready(pod, region)),
+        confirm=all_of(enforced, is_not_ready(pod, region)),
         follows=DOWN | MEMBER_STOPPED | DENIALS,
         database=True,
     )

@@ -1,4 +1,4 @@
-"""Faults of the data path between pods (NET-POD), on Calico."""
+"""Service, egress and released pod IP faults on Calico (NET-POD)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _HERE = ("dev", "lo", "table", "main", "metric", "1")
 FAULTS: tuple[Fault, ...] = (
     Fault(
         name="remote-service-dead",
-        summary=f"{OHIO.name} drops what other clusters send to its ClusterIPs",
+        summary=f"{OHIO.name} drops traffic from other clusters to its ClusterIPs",
         layer=Layer.SERVICE,
         requirement="NET-POD-008",
         steps=filtered_in(
@@ -29,7 +29,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="egress-not-masqueraded",
-        summary=f"pods of {WEST.name} leave for the internet with addresses that nobody can answer",
+        summary=f"internet egress from pods in {WEST.name} has no SNAT",
         layer=Layer.POLICY,
         requirement="NET-POD-009",
         steps=(Patch(WEST.name, f"{CALICO}/ippools/default-ipv4-ippool", {"spec": {"natOutgoing": False}}),),
@@ -38,7 +38,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="freed-addresses-answer",
-        summary=f"{_LAST.name} itself answers at every address of its block that no pod has",
+        summary=f"{_LAST.name} responds on every unallocated address of its block",
         layer=Layer.FIB,
         requirement="NET-POD-011",
         steps=(

@@ -1,4 +1,4 @@
-"""Faults of the data path between pods (NET-POD), on Cilium."""
+"""Service, egress and released pod IP faults on Cilium (NET-POD)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _A, _, _LAST = EASTUS.nodes
 FAULTS: tuple[Fault, ...] = (
     Fault(
         name="service-of-another-cluster",
-        summary=f"in {EASTUS.name}, kube-dns leads to the DNS of {WESTUS.name}",
+        summary=f"traffic to kube-dns in {EASTUS.name} is redirected to DNS in {WESTUS.name}",
         layer=Layer.SERVICE,
         requirement="NET-POD-008",
         steps=filtered_in(
@@ -24,16 +24,16 @@ FAULTS: tuple[Fault, ...] = (
             f"dnat ip to {WESTUS.nodes[0].address}:{WESTUS.dns_port}; }}",
         ),
         confirm=table_is_loaded(place(EASTUS.nodes[-1])),
-        # Short names are of the own cluster, which is not who answers.
+        # The wrong cluster answers queries for local names.
         follows=frozenset({"NET-DNS-007", "NET-DNS-018"}),
     ),
     Fault(
         name="egress-not-masqueraded",
-        summary=f"pods of {EUROPE.name} leave for the internet with addresses that nobody can answer",
+        summary=f"internet egress from pods in {EUROPE.name} has no SNAT",
         layer=Layer.POLICY,
         requirement="NET-POD-009",
         steps=tuple(
-            # What is not tracked is not translated either.
+            # NAT does not apply to untracked packets.
             Filter(
                 place(node),
                 "  chain egress { type filter hook prerouting priority raw; "
@@ -45,7 +45,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="freed-addresses-answer",
-        summary=f"{_LAST.name} itself answers at every address of its block that no pod has",
+        summary=f"{_LAST.name} responds on every unallocated address of its block",
         layer=Layer.FIB,
         requirement="NET-POD-011",
         steps=(

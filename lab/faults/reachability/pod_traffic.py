@@ -22,31 +22,30 @@ _SLOW = "tbf rate 2mbit burst 16kb latency 400ms"
 
 
 def faults(lab: LabTopology) -> tuple[Fault, ...]:
-    """The faults of this module for that lab."""
+    """Return the pod traffic faults for a lab."""
     first, second, third = lab.regions[:3]
     a, b = first.nodes[-3:-1]
     calico = lab.cni is Cni.CALICO_BGP
     tunnel, port = (birdconfig.TUNNEL_DEVICE, VXLAN_PORT) if calico else (datapath.TUNNEL_DEVICE, CILIUM_PORT)
     return (
-        one_way_drop(first, second),
-        tcp_blocked(first, third),
-        udp_blocked(third, second),
-        source_nat(a, first, second, tunnel),
-        one_node_pair_dropped(a, second.nodes[1]),
-        neighbour_dropped(a, b),
-        hidden_hop(a, second, tunnel),
-        no_room_for_new_pods(second.nodes[-1]),
-        slow_tunnel(first, second, port),
-        throttled_tunnel(first.nodes, tunnel),
-        probe_pod_left_behind(a),
+        _one_way_drop(first, second),
+        _tcp_blocked(first, third),
+        _udp_blocked(third, second),
+        _source_nat(a, first, second, tunnel),
+        _one_node_pair_dropped(a, second.nodes[1]),
+        _neighbour_dropped(a, b),
+        _hidden_hop(a, second, tunnel),
+        _endpoint_map_full(second.nodes[-1]),
+        _slow_tunnel(first, second, port),
+        _throttled_tunnel(first.nodes, tunnel),
+        _probe_pod_left_behind(a),
     )
 
 
-def one_way_drop(source: LabRegion, target: LabRegion) -> Fault:
-    """What pods of one region begin towards another is dropped."""
+def _one_way_drop(source: LabRegion, target: LabRegion) -> Fault:
     return Fault(
         name="one-way-drop",
-        summary=f"nodes of {source.name} drop what pods there begin towards {target.name}; the other way is open",
+        summary=f"new pod connections from {source.name} to {target.name} are dropped; the reverse direction works",
         layer=Layer.POLICY,
         requirement="NET-POD-001",
         steps=dropped_in(source, f"{between(source, target)} ct state new"),
@@ -56,8 +55,7 @@ def one_way_drop(source: LabRegion, target: LabRegion) -> Fault:
     )
 
 
-def tcp_blocked(source: LabRegion, target: LabRegion) -> Fault:
-    """TCP is dropped, ping is not."""
+def _tcp_blocked(source: LabRegion, target: LabRegion) -> Fault:
     return Fault(
         name="tcp-blocked",
         summary=f"TCP from pods of {source.name} to pods of {target.name} is dropped; ping works",
@@ -81,8 +79,7 @@ def tcp_blocked(source: LabRegion, target: LabRegion) -> Fault:
     )
 
 
-def udp_blocked(source: LabRegion, target: LabRegion) -> Fault:
-    """UDP is dropped, TCP and ping are not."""
+def _udp_blocked(source: LabRegion, target: LabRegion) -> Fault:
     return Fault(
         name="udp-blocked",
         summary=f"UDP from pods of {source.name} to pods of {target.name} is dropped; TCP and ping work",
@@ -94,8 +91,7 @@ def udp_blocked(source: LabRegion, target: LabRegion) -> Fault:
     )
 
 
-def source_nat(node: LabNode, source: LabRegion, target: LabRegion, tunnel_device: str) -> Fault:
-    """A node hides its pods behind its own address."""
+def _source_nat(node: LabNode, source: LabRegion, target: LabRegion, tunnel_device: str) -> Fault:
     return Fault(
         name="source-nat",
         summary=f"{node.name} masquerades its pods towards {target.name}",
@@ -105,20 +101,20 @@ def source_nat(node: LabNode, source: LabRegion, target: LabRegion, tunnel_devic
             Filter(
                 place(node),
                 "  chain postrouting { type nat hook postrouting priority 90; "
-                f'oifname "{tunnel_device}" {between(source, target)} counter snat ip to {node.tunnel_address}; }}',
+                f'oifname "{tunnel_device}" {between(source, target)} '
+                f"counter snat ip to {node.tunnel_address}; }}",
             ),
         ),
         confirm=table_is_loaded(place(node)),
-        # One observation, two promises: addresses survive, and the mesh is not masqueraded.
+        # NET-ROUTE-014 judges the same observed source addresses.
         follows=SENDERS_HIDDEN | {"NET-ROUTE-014"},
     )
 
 
-def one_node_pair_dropped(node: LabNode, remote: LabNode) -> Fault:
-    """One node drops what it sends to one other, of another region."""
+def _one_node_pair_dropped(node: LabNode, remote: LabNode) -> Fault:
     return Fault(
         name="one-node-pair-dropped",
-        summary=f"{node.name} drops what its pods send to those of {remote.name}, and to no other node's",
+        summary=f"{node.name} drops pod traffic to {remote.name} only",
         layer=Layer.POLICY,
         requirement="NET-POD-005",
         steps=(dropped(node, f"ip saddr {node.block} ip daddr {remote.block}"),),
@@ -127,8 +123,7 @@ def one_node_pair_dropped(node: LabNode, remote: LabNode) -> Fault:
     )
 
 
-def neighbour_dropped(node: LabNode, neighbour: LabNode) -> Fault:
-    """One node drops what it sends to one other, of its own cluster."""
+def _neighbour_dropped(node: LabNode, neighbour: LabNode) -> Fault:
     return Fault(
         name="neighbour-dropped",
         summary=f"{node.name} and {neighbour.name} of one cluster cannot exchange pod traffic",
@@ -136,30 +131,28 @@ def neighbour_dropped(node: LabNode, neighbour: LabNode) -> Fault:
         requirement="NET-POD-006",
         steps=(dropped(node, f"ip saddr {node.block} ip daddr {neighbour.block}"),),
         confirm=table_is_loaded(place(node)),
-        # Among the pods are those that answer for names.
+        # The affected pods include DNS servers.
         follows=REMOTE_NAMES | {"NET-POD-005", "NET-POD-008", "NET-DNS-012", "NET-DNS-015"},
     )
 
 
-def hidden_hop(node: LabNode, other: LabRegion, tunnel: str) -> Fault:
-    """Echoes come back with one hop less to live than they should."""
+def _hidden_hop(node: LabNode, other: LabRegion, tunnel: str) -> Fault:
     return Fault(
         name="hidden-hop",
-        summary=f"something between {node.name} and {other.name} takes one more hop off the TTL",
+        summary=f"an extra hop between {node.name} and {other.name} decrements the TTL",
         layer=Layer.FIB,
         requirement="NET-POD-007",
-        # Told by the device, not by their receivers: where a node looks whether a pod's packets come from where its
-        # answers go, those would not fit.
+        # Match on the input device: a match on the destination would also divert reverse path lookups and fail RPF.
         steps=(Detour(node, f"iif {tunnel} from {other.plan.pod_cidr} ipproto icmp"),),
         confirm=is_led_astray(node),
     )
 
 
-def no_room_for_new_pods(node: LabNode) -> Fault:
-    """A node's table of pods is full. It should be the last of a region in the middle: others serve more checks."""
+def _endpoint_map_full(node: LabNode) -> Fault:
+    """Fill a node's endpoint map. Use the last node of a middle region, on which the fewest checks depend."""
     return Fault(
         name="endpoint-map-full",
-        summary=f"a table of {node.name} is full: pods that were there are delivered to, a further one is not",
+        summary=f"the endpoint map of {node.name} is full: existing pods are reachable, new pods are not",
         layer=Layer.FIB,
         requirement="NET-POD-010",
         steps=(FullMap(node),),
@@ -167,38 +160,35 @@ def no_room_for_new_pods(node: LabNode) -> Fault:
     )
 
 
-def slow_tunnel(source: LabRegion, target: LabRegion, port: int) -> Fault:
-    """Encapsulated packets are delayed, others are not."""
-    asking = source.nodes[0]
+def _slow_tunnel(source: LabRegion, target: LabRegion, port: int) -> Fault:
+    sender = source.nodes[0]
     return Fault(
         name="slow-tunnel",
-        summary=f"the tunnels from {source.name} to {target.name} take 20 ms longer than the way beside them",
+        summary=f"tunnels from {source.name} to {target.name} add 20 ms of latency over the underlay",
         layer=Layer.ENCAPSULATION,
         requirement="NET-POD-012",
         steps=tuple(Detour(node, tunnels_to(target, port), delay=timedelta(milliseconds=20)) for node in source.nodes),
-        confirm=_takes_longer_than(asking, target.nodes[0].tunnel_address, milliseconds=15),
+        confirm=_takes_longer_than(sender, target.nodes[0].tunnel_address, milliseconds=15),
         follows=frozenset({"NET-POD-013"}),
     )
 
 
 def _takes_longer_than(node: LabNode, address: object, milliseconds: int) -> Confirm:
-    """A ping from the node is answered, and not before that time."""
 
     def confirm(control: Control) -> bool:
         ping = control.run(
             place(node), ["ping", "-c", "1", "-W", "1", "-I", str(node.tunnel_address), str(address)], check=False
         )
-        told = re.search(r"time=([\d.]+) ms", ping.out)
-        return told is not None and float(told[1]) > milliseconds
+        rtt = re.search(r"time=([\d.]+) ms", ping.out)
+        return rtt is not None and float(rtt[1]) > milliseconds
 
     return confirm
 
 
-def throttled_tunnel(nodes: Sequence[LabNode], tunnel_device: str) -> Fault:
-    """The tunnel devices carry little."""
+def _throttled_tunnel(nodes: Sequence[LabNode], tunnel_device: str) -> Fault:
     return Fault(
         name="throttled-tunnel",
-        summary=f"the tunnel devices of {nodes[0].region} carry no more than 2 Mbit/s",
+        summary=f"the tunnel devices in {nodes[0].region} are limited to 2 Mbit/s",
         layer=Layer.ENCAPSULATION,
         requirement="NET-POD-013",
         steps=tuple(
@@ -216,8 +206,7 @@ def throttled_tunnel(nodes: Sequence[LabNode], tunnel_device: str) -> Fault:
     )
 
 
-def probe_pod_left_behind(node: LabNode) -> Fault:
-    """A pod of an earlier run was never removed."""
+def _probe_pod_left_behind(node: LabNode) -> Fault:
     pod = stray_pod(node, "network-test-1", labels={_RUN_LABEL: "run-of-last-month"})
     return Fault(
         name="probe-pod-left-behind",

@@ -1,4 +1,4 @@
-"""Faults of route exchange (NET-ROUTE), on Calico."""
+"""BGP session, route reflector, RIB and FIB faults on Calico (NET-ROUTE)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from lab.topology import LabNode
 _BGP = f"{CALICO}/bgpconfigurations/default"
 _FELIX = f"{CALICO}/felixconfigurations/default"
 _VACANT = "192.168.130.0/26"
-"""A block of the third region's range that nobody owns."""
+"""An unallocated block in the third region's pod CIDR."""
 
 _EXPORT_BEGINS = "filter calico_export_to_bgp_peers {"
 _IMPORT_BEGINS = "filter calico_next_hops {"
@@ -38,7 +38,7 @@ _TO_OHIO = f"{CALICO}/bgppeers/remote-rr-{OHIO.name}"
 _TO_WEST = f"{CALICO}/bgppeers/remote-rr-{WEST.name}"
 
 _OWN_ROUTES = "static1"
-"""The protocol by which a node's BIRD has the node's own blocks."""
+"""The BIRD protocol that originates a node's blocks."""
 
 _EAST_RR, _EAST_A, _EAST_B, _EAST_LAST = EAST.nodes
 _OHIO_RR, _OHIO_A = OHIO.nodes[0], OHIO.nodes[1]
@@ -46,11 +46,11 @@ _WEST_RR, _WEST_A = WEST.nodes[0], WEST.nodes[1]
 
 
 _NO_PEERING = frozenset({"NET-ROUTE-018", "MESH-CP-015"})
-"""What follows when two regions do not peer: the third carries their routes."""
+"""Affected when two regions do not peer and the third provides transit."""
 
 
 _LEARNED = {"NET-ROUTE-016", "NET-ROUTE-018"}
-"""BIRD learns a route that somebody else puts into the kernel, and passes it on."""
+"""Affected because BIRD learns and advertises routes that are added to the kernel."""
 
 
 _NO_NEW_BGP = "\n".join(
@@ -61,7 +61,7 @@ _NO_NEW_BGP = "\n".join(
 
 
 def _announce(prefix: str) -> BirdConfig:
-    """A worker of the first region that announces a prefix which is not its own."""
+    """Advertise a foreign prefix from a worker in the first region."""
     return BirdConfig(
         _EAST_A,
         append=f"protocol static planted {{ ipv4; route {prefix} blackhole; }}",
@@ -70,14 +70,14 @@ def _announce(prefix: str) -> BirdConfig:
 
 
 def _refuses(node: LabNode, prefix: object, *, loaded: bool = True) -> BirdConfig:
-    """A node that takes a prefix from nobody."""
+    """Reject a prefix in a node's import filter."""
     return BirdConfig(node, replace=((_IMPORT_BEGINS, f"{_IMPORT_BEGINS}\n  {refusal(prefix)}"),), loaded=loaded)
 
 
 FAULTS: tuple[Fault, ...] = (
     Fault(
         name="duplicate-asn",
-        summary=f"{OHIO.name} uses the AS number of {EAST.name}",
+        summary=f"{OHIO.name} uses the ASN of {EAST.name}",
         layer=Layer.CONTROL,
         requirement="NET-ROUTE-001",
         steps=(Patch(OHIO.name, _BGP, {"spec": {"asNumber": EAST.plan.as_number}}),),
@@ -86,7 +86,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="full-node-mesh-on",
-        summary=f"{WEST.name} has reflectors and the full node mesh at once",
+        summary=f"{WEST.name} has both route reflectors and the node-to-node mesh",
         layer=Layer.CONTROL,
         requirement="NET-ROUTE-002",
         steps=(Patch(WEST.name, _BGP, {"spec": {"nodeToNodeMeshEnabled": True}}),),
@@ -114,7 +114,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="reflector-unlabelled",
-        summary=f"the reflector of {OHIO.name} has lost its label, so nobody peers with it",
+        summary=f"the route reflector of {OHIO.name} lacks its label, so no node peers with it",
         layer=Layer.CONTROL,
         requirement="NET-ROUTE-004",
         steps=(Patch(OHIO.name, f"/api/v1/nodes/{_OHIO_RR.name}", {"metadata": {"labels": {REFLECTOR_LABEL: None}}}),),
@@ -123,7 +123,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="worker-session-down",
-        summary=f"{_EAST_A.name} has shut its session to the reflector",
+        summary=f"{_EAST_A.name} has disabled its BGP session to the route reflector",
         layer=Layer.SESSION,
         requirement="NET-ROUTE-005",
         steps=(Birdcl(_EAST_A, ("disable", protocol(_EAST_RR)), ("enable", protocol(_EAST_RR))),),
@@ -132,7 +132,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="reflector-lost",
-        summary=f"the routing daemon of {WEST.name}'s reflector hangs",
+        summary=f"BIRD hangs on the route reflector of {WEST.name}",
         layer=Layer.SESSION,
         requirement="NET-ROUTE-005",
         steps=(Signal(_WEST_RR),),
@@ -142,7 +142,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="reflector-peering-down",
-        summary=f"the session between the reflectors of {EAST.name} and {WEST.name} is shut",
+        summary=f"the BGP session between the route reflectors of {EAST.name} and {WEST.name} is disabled",
         layer=Layer.SESSION,
         requirement="NET-ROUTE-006",
         steps=(Birdcl(_EAST_RR, ("disable", protocol(_WEST_RR)), ("enable", protocol(_WEST_RR))),),
@@ -151,7 +151,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="wrong-remote-as",
-        summary=f"{EAST.name} expects another AS of {WEST.name} than it has",
+        summary=f"the BGPPeer for {WEST.name} in {EAST.name} has the wrong ASN",
         layer=Layer.SESSION,
         requirement="NET-ROUTE-006",
         steps=(Patch(EAST.name, _TO_WEST, {"spec": {"asNumber": 64599}}),),
@@ -169,7 +169,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="stale-peer-address",
-        summary=f"{EAST.name} dials an address that {WEST.name}'s reflector no longer has",
+        summary=f"the BGPPeer for {WEST.name} in {EAST.name} has a stale address",
         layer=Layer.CONTROL,
         requirement="NET-ROUTE-007",
         steps=(Patch(EAST.name, _TO_WEST, {"spec": {"peerIP": "10.2.1.99"}}),),
@@ -187,7 +187,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="route-unreachable",
-        summary=f"{_EAST_B.name} holds a route to a block of {WEST.name} that says unreachable",
+        summary=f"{_EAST_B.name} has an unreachable route for a block of {WEST.name}",
         layer=Layer.FIB,
         requirement="NET-ROUTE-008",
         steps=(
@@ -202,7 +202,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="next-hop-is-the-reflector",
-        summary=f"{EAST.name}'s reflector puts itself in as next hop of what it announces to {OHIO.name}",
+        summary=f"the route reflector of {EAST.name} uses next-hop-self towards {OHIO.name}",
         layer=Layer.RIB,
         requirement="NET-ROUTE-009",
         steps=(Patch(EAST.name, _TO_OHIO, {"spec": {"keepOriginalNextHop": False}}),),
@@ -213,7 +213,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="route-bypasses-tunnel",
-        summary=f"{_EAST_A.name} sends to a block of {OHIO.name} without the tunnel",
+        summary=f"{_EAST_A.name} routes a block of {OHIO.name} without encapsulation",
         layer=Layer.ENCAPSULATION,
         requirement="NET-ROUTE-010",
         steps=(
@@ -230,7 +230,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="service-cidr-not-advertised",
-        summary=f"{OHIO.name} does not announce its service range",
+        summary=f"{OHIO.name} does not advertise its service CIDR",
         layer=Layer.RIB,
         requirement="NET-ROUTE-011",
         steps=(Patch(OHIO.name, _BGP, {"spec": {"serviceClusterIPs": []}}),),
@@ -239,7 +239,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="local-service-cidr-in-fib",
-        summary=f"{_EAST_A.name} has its own cluster's service range in its kernel",
+        summary=f"{_EAST_A.name} has the local service CIDR in its FIB",
         layer=Layer.FIB,
         requirement="NET-ROUTE-012",
         steps=(
@@ -252,7 +252,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="remote-pool-missing",
-        summary=f"{EAST.name} does not know the pod range of {OHIO.name} as a pool",
+        summary=f"{EAST.name} has no IPPool for the pod CIDR of {OHIO.name}",
         layer=Layer.RIB,
         requirement="NET-ROUTE-013",
         steps=(Delete(EAST.name, f"{CALICO}/ippools/fed-ipv4-clusterb"),),
@@ -261,7 +261,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="remote-pool-enabled",
-        summary=f"{EAST.name} may hand out addresses of {WEST.name}'s pod range",
+        summary=f"{EAST.name} may allocate addresses from the pod CIDR of {WEST.name}",
         layer=Layer.ADDRESSING,
         requirement="NET-ROUTE-013",
         steps=(Patch(EAST.name, f"{CALICO}/ippools/fed-ipv4-clusterc", {"spec": {"disabled": False}}),),
@@ -270,7 +270,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="nat-for-a-remote-pool",
-        summary=f"{EAST.name} masquerades what comes from {WEST.name}'s pod range",
+        summary=f"{EAST.name} masquerades traffic from the pod CIDR of {WEST.name}",
         layer=Layer.POLICY,
         requirement="NET-ROUTE-014",
         steps=(Patch(EAST.name, f"{CALICO}/ippools/fed-ipv4-clusterc", {"spec": {"natOutgoing": True}}),),
@@ -295,7 +295,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="default-route-exchanged",
-        summary=f"{_EAST_A.name} announces a default route",
+        summary=f"{_EAST_A.name} advertises a default route",
         layer=Layer.RIB,
         requirement="NET-ROUTE-016",
         steps=(_announce("0.0.0.0/0"),),
@@ -305,7 +305,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="foreign-prefix-leaked",
-        summary=f"{_EAST_A.name} announces 203.0.113.0/24, which is in nobody's plan",
+        summary=f"{_EAST_A.name} advertises the unplanned prefix 203.0.113.0/24",
         layer=Layer.RIB,
         requirement="NET-ROUTE-016",
         steps=(_announce("203.0.113.0/24"),),
@@ -315,7 +315,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="more-specific-hijack",
-        summary=f"{_EAST_A.name} announces half of a block that {_OHIO_A.name} owns",
+        summary=f"{_EAST_A.name} advertises half of a block that {_OHIO_A.name} owns",
         layer=Layer.RIB,
         requirement="NET-ROUTE-016",
         steps=(_announce(str(next(_OHIO_A.block.subnets(prefixlen_diff=1)))),),
@@ -325,7 +325,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="stale-route",
-        summary=f"{_EAST_B.name} still has the route of a block of {WEST.name} that nobody owns any more",
+        summary=f"{_EAST_B.name} has a stale route to an unallocated block of {WEST.name}",
         layer=Layer.FIB,
         requirement="NET-ROUTE-016",
         steps=(
@@ -340,7 +340,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="new-blocks-withheld",
-        summary=f"{EAST.name}'s reflector passes on the blocks it knows today, and no new one",
+        summary=f"the route reflector of {EAST.name} exports existing blocks but not new ones",
         layer=Layer.RIB,
         requirement="NET-ROUTE-017",
         steps=(
@@ -359,7 +359,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="cordoned-node-withdrawn",
-        summary=f"automation withdraws the routes of {_EAST_LAST.name} when it is cordoned, and not when it is empty",
+        summary=f"automation withdraws the routes of {_EAST_LAST.name} on cordon, before it is drained",
         layer=Layer.RIB,
         requirement="NET-ROUTE-017",
         steps=(
@@ -374,26 +374,26 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="agent-cannot-reconnect",
-        summary=f"{_EAST_LAST.name} drops new BGP connections; the one that stands goes on",
+        summary=f"{_EAST_LAST.name} drops new BGP connections; the established session persists",
         layer=Layer.SESSION,
         requirement="NET-ROUTE-021",
         steps=(Filter(place(_EAST_LAST), _NO_NEW_BGP),),
         confirm=table_is_loaded(place(_EAST_LAST)),
-        # The checks run side by side: those that look after the restart see a node without sessions.
+        # Checks run concurrently; those after the restart observe a node without sessions.
         follows=CUT_OFF | {"NET-ROUTE-005", "NET-ROUTE-009"},
     ),
     Fault(
         name="route-lost-on-restart",
-        summary=f"{_EAST_LAST.name} is set to reject a block of {OHIO.name}, and has not read that since it started",
+        summary=f"{_EAST_LAST.name} rejects a block of {OHIO.name} after its next BIRD restart",
         layer=Layer.RIB,
         requirement="NET-ROUTE-021",
         steps=(_refuses(_EAST_LAST, _OHIO_A.block, loaded=False),),
         confirm=will_refuse(_EAST_LAST, _OHIO_A.block),
-        # Nothing else turns: all is well until the restart, which comes after all other checks of a trial.
+        # No consequences: the restart comes after all other checks of a trial.
     ),
     Fault(
         name="transit-path-preferred",
-        summary=f"{EAST.name}'s reflector prefers routes that come by way of a third cluster",
+        summary=f"the route reflector of {EAST.name} prefers transit through a third cluster",
         layer=Layer.RIB,
         requirement="NET-ROUTE-018",
         steps=(

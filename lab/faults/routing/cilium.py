@@ -1,4 +1,4 @@
-"""Faults of route exchange (NET-ROUTE), on Cilium: what agents know, and what they put into the tunnel map."""
+"""Routing faults on Cilium (NET-ROUTE): cluster identity, node discovery and the tunnel map."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from lab.faults.steps.cilium.topology import (
 )
 from lab.faults.steps.node import WhileCordoned, command_succeeds, place, route_is_there, table_is_loaded, when_cordoned
 from lab.faults.steps.objects import SecretChanged, object_is_gone, object_is_there, object_says, secret_says
-from lab.topology import API_SERVER_PORT, LabNode, LabRegion
+from lab.topology import API_SERVER_PORT, LabNode
 
 _A, _B, _C = EASTUS.nodes
 _WEST_A, _WEST_B = WESTUS.nodes[0], WESTUS.nodes[1]
@@ -48,11 +48,6 @@ _NO_NEW_STORE = (
 )
 
 
-def dials(region: LabRegion) -> str:
-    """The port of a region's store, as settings for it write it."""
-    return f":{region.store_port}"
-
-
 def _addresses(internal: object, node: LabNode) -> list[dict[str, str]]:
     return [
         {"type": "InternalIP", "ip": str(internal)},
@@ -61,7 +56,7 @@ def _addresses(internal: object, node: LabNode) -> list[dict[str, str]]:
 
 
 def _moved(node: LabNode, address: object, name: str, summary: str, requirement: str, *follows: str) -> Fault:
-    """A node whose tunnels are told to end elsewhere."""
+    """Publish a wrong VTEP address in a CiliumNode."""
     return Fault(
         name=name,
         summary=summary,
@@ -116,7 +111,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="cluster-name-misspelt",
-        summary=f"{WESTUS.name} calls itself crdb-cilium-wetsus",
+        summary=f"{WESTUS.name} has the misspelt cluster name crdb-cilium-wetsus",
         layer=Layer.CONTROL,
         requirement="NET-ROUTE-001",
         steps=(
@@ -130,7 +125,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="agent-reads-one-remote-only",
-        summary=f"{_B.name} is not let through to the store of {WESTUS.name}; its agent was started since",
+        summary=f"the agent on {_B.name} restarted while its traffic to the kvstore of {WESTUS.name} was dropped",
         layer=Layer.UNDERLAY,
         requirement="NET-ROUTE-006",
         steps=(
@@ -150,7 +145,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="kvstore-port-outdated",
-        summary=f"{EASTUS.name} dials the port that the store of {WESTUS.name} had before its Service was made anew",
+        summary=f"{EASTUS.name} has a stale NodePort for the kvstore of {WESTUS.name}",
         layer=Layer.CONTROL,
         requirement="NET-ROUTE-007",
         steps=(
@@ -159,7 +154,7 @@ FAULTS: tuple[Fault, ...] = (
                 f"{SYSTEM}/secrets/{CLUSTERMESH_SECRET}",
                 lambda values, _: {
                     str(WESTUS.plan.cluster_name): values[str(WESTUS.plan.cluster_name)].replace(
-                        dials(WESTUS).encode(), b":32399"
+                        f":{WESTUS.store_port}".encode(), b":32399"
                     )
                 },
             ),
@@ -180,18 +175,18 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="tunnel-ends-at-the-wrong-node",
-        summary=f"{_A.name} sends what is for pods of {_WEST_A.name} to {_WEST_B.name}",
+        summary=f"{_A.name} tunnels traffic for pods on {_WEST_A.name} to {_WEST_B.name}",
         layer=Layer.FIB,
         requirement="NET-ROUTE-009",
         steps=(TunnelMapEntry(_A, _WEST_A.block, tunnel(_A, _WEST_B)),),
         confirm=tunnel_map_says(_A, _WEST_A.block, f"dst {_WEST_B.address} "),
-        # The wrong node sends it on to the right one, under its own address.
+        # The wrong node forwards the traffic with SNAT.
         follows=MESH_PATHS
         | {"NET-ROUTE-014", "NET-POD-004", "NET-POD-007", "NET-POD-012", "NET-POD-013", "MESH-CP-015"},
     ),
     Fault(
         name="route-bypasses-tunnel",
-        summary=f"{_A.name} sends what is for pods of {_WEST_A.name} to its gateway, without a tunnel",
+        summary=f"{_A.name} routes traffic for pods on {_WEST_A.name} to its gateway without encapsulation",
         layer=Layer.ENCAPSULATION,
         requirement="NET-ROUTE-010",
         steps=(
@@ -215,7 +210,7 @@ FAULTS: tuple[Fault, ...] = (
         EUROPE.nodes[2],
         _OUTSIDE,
         "vtep-outside-the-mesh",
-        f"{EUROPE.nodes[2].name} is told to be at {_OUTSIDE}, which is no address of the mesh",
+        f"the VTEP of {EUROPE.nodes[2].name} is {_OUTSIDE}, outside the mesh",
         "NET-ROUTE-015",
         "NET-ROUTE-019",
     ),
@@ -223,12 +218,12 @@ FAULTS: tuple[Fault, ...] = (
         _REPLACED,
         _OLD_ADDRESS,
         "vtep-stale",
-        f"{_REPLACED.name} was replaced, and everybody still tunnels to the address that it had, {_OLD_ADDRESS}",
+        f"{_REPLACED.name} was replaced, but its peers still tunnel to its previous address {_OLD_ADDRESS}",
         "NET-ROUTE-019",
     ),
     Fault(
         name="node-missing-from-one-agents-list",
-        summary=f"the agent of {_C.name} reads a copy of {WESTUS.name}'s store, which has lost {_WEST_B.name}",
+        summary=f"the agent on {_C.name} reads a mirror of the kvstore of {WESTUS.name} that lacks {_WEST_B.name}",
         layer=Layer.RIB,
         requirement="NET-ROUTE-019",
         steps=(
@@ -236,7 +231,7 @@ FAULTS: tuple[Fault, ...] = (
             Restarted(leads_to_copy(_C, WESTUS), EASTUS.name, (AGENT,), node=_C),
         ),
         confirm=tunnel_map_says(_C, _WEST_B.block, None),
-        # Packets to the lost node leave bare, and the copy knows no roles: it lets its readers write.
+        # Packets to the missing node leave unencapsulated. The mirror has no RBAC, so its clients can write.
         follows=MESH_PATHS
         | {
             "NET-ROUTE-008",
@@ -251,7 +246,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="identity-of-a-misspelt-cluster",
-        summary=f"{WESTUS.name} has identities that name a cluster crdb-cilium-wetsus",
+        summary=f"{WESTUS.name} has an identity with the misspelt cluster name crdb-cilium-wetsus",
         layer=Layer.RIB,
         requirement="NET-ROUTE-020",
         steps=(
@@ -274,7 +269,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="route-to-service-cidr",
-        summary=f"{_A.name} has a route for {EASTUS.plan.service_cidr}, which every cluster has for itself",
+        summary=f"{_A.name} has a route to the cluster-local service CIDR {EASTUS.plan.service_cidr}",
         layer=Layer.FIB,
         requirement="NET-ROUTE-011",
         steps=(
@@ -288,7 +283,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="mesh-masqueraded",
-        summary=f"{_B.name} masquerades whatever its pods send into a tunnel",
+        summary=f"{_B.name} masquerades all tunnelled pod traffic",
         layer=Layer.POLICY,
         requirement="NET-ROUTE-014",
         steps=(
@@ -312,7 +307,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="cordoned-node-withdrawn",
-        summary=f"automation takes {_C.name} out of its cluster's store when it is cordoned, and not when it is empty",
+        summary=f"automation removes {_C.name} from the kvstore on cordon, before it is drained",
         layer=Layer.RIB,
         requirement="NET-ROUTE-017",
         steps=(
@@ -324,7 +319,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="stale-ipcache-entries",
-        summary=f"a script puts back the addresses that are taken out of the store of {EASTUS.name}",
+        summary=f"a script restores deleted pod IPs in the kvstore of {EASTUS.name}",
         layer=Layer.RIB,
         requirement="NET-ROUTE-017",
         steps=(_KEPT_ADDRESSES,),
@@ -332,7 +327,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="agent-cannot-reconnect",
-        summary=f"{EASTUS.nodes[-1].name} drops new connections to the other clusters' stores; those that stand go on",
+        summary=f"{EASTUS.nodes[-1].name} drops new connections to remote kvstores; established ones persist",
         layer=Layer.UNDERLAY,
         requirement="NET-ROUTE-021",
         steps=(Filter(place(EASTUS.nodes[-1]), _NO_NEW_STORE),),
@@ -341,8 +336,7 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="route-lost-on-restart",
-        summary=f"an agent that starts on {_C.name} is led to a copy of {WESTUS.name}'s store, which lacks "
-        f"{_WEST_B.name}; the one that runs was started before",
+        summary=f"after its next restart, the agent on {_C.name} reads a kvstore mirror that lacks {_WEST_B.name}",
         layer=Layer.RIB,
         requirement="NET-ROUTE-021",
         steps=(_WITHOUT_WEST_B, leads_to_copy(_C, WESTUS)),
@@ -350,11 +344,11 @@ FAULTS: tuple[Fault, ...] = (
             _WITHOUT_WEST_B.is_what_newcomers_read(control)
             and tunnel_map_says(_C, _WEST_B.block, f"dst {_WEST_B.address} ")(control)
         ),
-        # Nothing else turns: all is well until the restart, which comes after all other checks of a trial.
+        # No consequences: the restart comes after all other checks of a trial.
     ),
     Fault(
         name="api-server-blocked-from-one-node",
-        summary=f"{_B.name} cannot open the API server of its own cluster",
+        summary=f"{_B.name} cannot connect to the API server of its own cluster",
         layer=Layer.UNDERLAY,
         requirement="NET-ROUTE-005",
         steps=(

@@ -13,12 +13,12 @@ from lab.network.cloud import TABLE, rule_text, security_group
 from lab.topology import LabRegion, LabTopology
 
 Change = Callable[[str], str]
-"""From a chain as `nft` lists it to what it is to be."""
+"""Transforms the `nft list chain` output of a chain."""
 
 
 @dataclass(frozen=True)
 class RulesChanged:
-    """A chain of a VPC router's rules, edited."""
+    """Edit an nftables chain on a VPC router."""
 
     region: LabRegion
     family: str
@@ -26,14 +26,14 @@ class RulesChanged:
     change: Change
 
     def apply(self, control: Control) -> str:
-        """Edit it and remember how it was."""
+        """Edit the chain and return its previous listing."""
         before = listed(control, self.region, self.family, self.chain)
         self._load(control, self.change(before))
         return before
 
-    def heal(self, control: Control, memory: str) -> None:
-        """Put it back as it was."""
-        self._load(control, memory)
+    def heal(self, control: Control, saved: str) -> None:
+        """Restore the chain."""
+        self._load(control, saved)
 
     def _load(self, control: Control, text: str) -> None:
         flush = f"flush chain {self.family} {TABLE} {self.chain}\n"
@@ -42,74 +42,74 @@ class RulesChanged:
 
 @dataclass(frozen=True)
 class RouteChanged:
-    """A route of a VPC's route table that leads to another region's network, or is not there at all."""
+    """Point a VPC route at the peering with `via`, or delete it if `via` is None."""
 
     region: LabRegion
     destination: str
     via: LabRegion | None
 
     def apply(self, control: Control) -> str:
-        """Change it and remember how it was."""
-        there = router(self.region)
-        before = control.run(there, ["ip", "-4", "route", "show", "exact", self.destination]).out.strip()
-        control.run(there, ["ip", "route", "del", *before.split()])
+        """Change the route and return the previous one."""
+        location = router(self.region)
+        before = control.run(location, ["ip", "-4", "route", "show", "exact", self.destination]).out.strip()
+        control.run(location, ["ip", "route", "del", *before.split()])
         if self.via is not None:
-            (hop,) = kernel_routes(control, there, str(self.via.plan.network))
-            control.run(there, ["ip", "route", "add", self.destination, "via", hop["gateway"]])
+            (hop,) = kernel_routes(control, location, str(self.via.plan.network))
+            control.run(location, ["ip", "route", "add", self.destination, "via", hop["gateway"]])
         return before
 
-    def heal(self, control: Control, memory: str) -> None:
-        """Put it back as it was."""
-        control.run(router(self.region), ["ip", "route", "replace", *memory.split()])
+    def heal(self, control: Control, saved: str) -> None:
+        """Restore the route."""
+        control.run(router(self.region), ["ip", "route", "replace", *saved.split()])
 
 
 @dataclass(frozen=True)
 class LinkShut:
-    """A leg of a VPC's router, shut; its routes go with it."""
+    """Set a link of a VPC router down, which also removes its routes."""
 
     region: LabRegion
     device: str
 
     def apply(self, control: Control) -> list[str]:
-        """Shut it and remember the routes that led there."""
-        there = router(self.region)
-        routes = control.run(there, ["ip", "-4", "route", "show", "dev", self.device, "proto", "boot"]).out
-        control.run(there, ["ip", "link", "set", self.device, "down"])
+        """Set the link down and return its routes."""
+        location = router(self.region)
+        routes = control.run(location, ["ip", "-4", "route", "show", "dev", self.device, "proto", "boot"]).out
+        control.run(location, ["ip", "link", "set", self.device, "down"])
         return routes.splitlines()
 
-    def heal(self, control: Control, memory: list[str]) -> None:
-        """Open it, and let the routes lead there again."""
-        orders = [f"link set {self.device} up", *(f"route replace {route} dev {self.device}" for route in memory)]
-        control.run(router(self.region), ["ip", "-batch", "-"], text="\n".join(orders) + "\n")
+    def heal(self, control: Control, saved: list[str]) -> None:
+        """Set the link up and restore its routes."""
+        commands = [f"link set {self.device} up", *(f"route replace {route} dev {self.device}" for route in saved)]
+        control.run(router(self.region), ["ip", "-batch", "-"], text="\n".join(commands) + "\n")
 
 
 def router(region: LabRegion) -> str:
-    """The region's router as `Control.run` names it."""
+    """Return the `Control.run` location of a region's VPC router."""
     return f"{region.name}/vpc"
 
 
 def listed(control: Control, region: LabRegion, family: str, chain: str) -> str:
-    """A chain of the router's rules as `nft` lists it."""
+    """Return the `nft` listing of a chain on a VPC router."""
     return control.run(router(region), ["nft", "-n", "list", "chain", family, TABLE, chain]).out
 
 
 def with_rule(rule: SecurityRule) -> Change:
-    """One more rule, before all others."""
+    """Return an edit that inserts a rule at the top of the chain."""
     return lambda text: re.sub(r"(\tchain .*\{\n)", rf"\g<1>\t\t{rule_text(rule)}\n", text, count=1)
 
 
 def without_rule(name: str) -> Change:
-    """Without the rules of that name, whatever their priority."""
+    """Return an edit that deletes the named rules, regardless of priority."""
     return lambda text: "".join(line for line in text.splitlines(keepends=True) if not _is(line, name))
 
 
 def from_sources(name: str, sources: str) -> Change:
-    """The rule of that name with other sources: `nft`'s words, none at all for anybody."""
-    words = f"ip saddr {sources} " if sources else ""
+    """Return an edit that sets the sources of a rule, in nftables syntax; "" matches any source."""
+    match = f"ip saddr {sources} " if sources else ""
 
     def change(text: str) -> str:
         return "".join(
-            re.sub(r"ip saddr (\{[^}]*\}|\S+) ", words, line) if _is(line, name) else line
+            re.sub(r"ip saddr (\{[^}]*\}|\S+) ", match, line) if _is(line, name) else line
             for line in text.splitlines(keepends=True)
         )
 
@@ -117,15 +117,16 @@ def from_sources(name: str, sources: str) -> Change:
 
 
 def group_changed(lab: LabTopology, region: LabRegion, change: Change) -> RulesChanged:
-    """The security group of the region's nodes, edited."""
+    """Return a step that edits the security group of a region's nodes."""
     return RulesChanged(region, "bridge", security_group(lab, region).name, change)
 
 
 def group_says(lab: LabTopology, region: LabRegion, pattern: str, *, says: bool = True) -> Confirm:
-    """A line of the region's security group matches that pattern, or none does."""
+    """Confirm that a regular expression matches, or does not match, the listing of a region's security group."""
     group = security_group(lab, region).name
     return lambda control: bool(re.search(pattern, listed(control, region, "bridge", group))) is says
 
 
 def _is(line: str, name: str) -> bool:
+    """Return whether a line of an `nft` listing is the named rule."""
     return re.search(rf'comment "(\d+ )?{re.escape(name)}"', line) is not None

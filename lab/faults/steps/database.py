@@ -1,4 +1,4 @@
-"""What the faults of a lab's database are made of: rules of access, files and settings of a member, certificates."""
+"""Fault steps for the lab's PostgreSQL and Patroni cluster: SQL, files, certificates, settings and processes."""
 
 from __future__ import annotations
 
@@ -35,12 +35,11 @@ ACCESS_FILE = "pg_hba.conf"
 
 @dataclass(frozen=True)
 class Statements:
-    """Statements that break a member, and others that mend it, each by itself.
+    """Run SQL statements in autocommit mode to inject a fault, and others to revert it.
 
     Attributes:
-        region: the member's; "" for wherever the primary is when the fault is planted.
-        replicated: what they change is data, and mended at the primary, which an outage may have moved meanwhile.
-        database: the one that they speak of.
+        region: the member's region; "" for the primary at the time of `apply`.
+        replicated: the change is replicated, so revert it on the current primary, which a failover may have moved.
     """
 
     region: str
@@ -50,28 +49,27 @@ class Statements:
     database: str = "postgres"
 
     def apply(self, control: Control) -> str:
-        """Run the first ones; what is remembered is where."""
+        """Run `inject` and return the region in which it ran."""
         region = self.region or primary_region(control)
         run_sql(control, region, *self.breaking, database=self.database)
         return region
 
-    def heal(self, control: Control, memory: str) -> None:
-        """Run the others."""
-        region = primary_region(control) if self.replicated else memory
+    def heal(self, control: Control, saved: str) -> None:
+        """Run `revert`."""
+        region = primary_region(control) if self.replicated else saved
         run_sql(control, region, *self.mending, database=self.database)
 
 
 MOST_READ = 1_000_000
-"""So many bytes of a member's file are read at most."""
 
 
 @dataclass(frozen=True)
 class MemberFile:
-    """Another text in a file that a member of the stand-in can write; what reads it is told afterwards.
+    """Write a file in a member's container through SQL, then reload the configuration.
 
     Attributes:
-        path: in the member's container; a relative one is in the folder of its data.
-        change: from the old text to the new one; a text of None is no file.
+        path: absolute, or relative to the data directory.
+        change: maps the previous content (None if the file is absent) to the new content.
     """
 
     region: str
@@ -80,47 +78,47 @@ class MemberFile:
     mode: int = 0o600
 
     def apply(self, control: Control) -> str | None:
-        """Write it, and remember what it was."""
-        # Before PostgreSQL 16 a file may be missing only where it is said how much of it is wanted.
-        read = f"SELECT pg_read_file('{self.path}', 0, {MOST_READ}, true)"
-        rows = rows_of(run_sql(control, self.region, read))
+        """Write the file and return its previous content."""
+        # Before PostgreSQL 16, `missing_ok` requires an offset and a length.
+        query = f"SELECT pg_read_file('{self.path}', 0, {MOST_READ}, true)"
+        rows = rows_of(run_sql(control, self.region, query))
         before: str | None = rows[0][0]
         self._write(control, self.change(control, before))
         return before
 
-    def heal(self, control: Control, memory: str | None) -> None:
-        """Put the old text back, or take the file away."""
-        if memory is None:
+    def heal(self, control: Control, saved: str | None) -> None:
+        """Restore or remove the file."""
+        if saved is None:
             run_sql(control, self.region, _program(f"rm -f {self.path}"), RELOAD)
         else:
-            self._write(control, memory)
+            self._write(control, saved)
 
     def _write(self, control: Control, text: str) -> None:
         lines = "$line$" + "$line$, $line$".join(text.splitlines()) + "$line$"
-        written = (
+        statement = (
             f"COPY (SELECT unnest(ARRAY[{lines}])) TO PROGRAM 'cat > {self.path}; chmod {self.mode:o} {self.path}'"
         )
-        run_sql(control, self.region, written, RELOAD)
+        run_sql(control, self.region, statement, RELOAD)
 
 
 def access_rules(region: str, *rules: str) -> MemberFile:
-    """Rules of access that stand before those that the member has."""
+    """Return a step that prepends rules to a member's pg_hba.conf."""
     return MemberFile(region, ACCESS_FILE, lambda _control, old: "\n".join([*rules, old or ""]) + "\n")
 
 
 def has_rule(region: str, kind: str, method: str) -> Confirm:
-    """The member has a rule of access of that kind ("hostssl") and method ("trust")."""
-    asked = f"SELECT count(*) FROM pg_hba_file_rules WHERE type = '{kind}' AND auth_method = '{method}'"  # noqa: S608
-    return lambda control: rows_of(run_sql(control, region, asked, check=False)) not in ([], [[0]])
+    """Confirm that pg_hba.conf has a rule of this connection type ("hostssl") and method ("trust")."""
+    query = f"SELECT count(*) FROM pg_hba_file_rules WHERE type = '{kind}' AND auth_method = '{method}'"  # noqa: S608
+    return lambda control: rows_of(run_sql(control, region, query, check=False)) not in ([], [[0]])
 
 
-def in_container(region: str, breaking: str, mending: str) -> Statements:
-    """Commands that a member's own user runs in its container."""
-    return Statements(region, (_program(breaking),), (_program(mending),))
+def in_container(region: str, inject: str, revert: str) -> Statements:
+    """Return a step that runs shell commands in a member's container as the server's user."""
+    return Statements(region, (_program(inject),), (_program(revert),))
 
 
 def ends_well(region: str, command: str) -> Confirm:
-    """That command, run by a member's own user in its container, ends with 0."""
+    """Confirm that a shell command exits with 0 in a member's container."""
     return lambda control: run_sql(control, region, _program(command), check=False).code == 0
 
 
@@ -130,39 +128,44 @@ def _program(command: str) -> str:
 
 @dataclass(frozen=True)
 class PlainConsole:
-    """A member's console port answers in the clear who comes from those networks, as behind a proxy that ends TLS."""
+    """Serve plain HTTP on a member's console port to clients in `cidrs`, like a TLS-terminating proxy."""
 
     region: str
     networks: tuple[str, ...]
 
     def apply(self, control: Control) -> str:
-        """Start the server beside the member, and lead the networks' packets to it; its pid is remembered."""
+        """Start an HTTP server in the pod, redirect the clients to it, and return its PID."""
         plan = database_of(control.plan)
-        there = pod_place(plan, self.region)
-        begin = 'setsid "$0" -I -S -c "$1" < /dev/null > /dev/null 2>&1 & echo $!'
-        pid = control.run(there, ["sh", "-c", begin, sys.executable, _PLAIN_SERVER]).out.strip()
+        location = pod_place(plan, self.region)
+        launcher = 'setsid "$0" -I -S -c "$1" < /dev/null > /dev/null 2>&1 & echo $!'
+        pid = control.run(location, ["sh", "-c", launcher, sys.executable, _PLAIN_SERVER]).out.strip()
         sources = ", ".join(self.networks)
         rule = f"ip saddr {{ {sources} }} tcp dport {plan.console_port} redirect to :{_PLAIN_PORT}"
         chain = f"chain in {{ type nat hook prerouting priority dstnat; {rule}; }}"
-        control.run(there, ["nft", "-f", "-"], text=f"table ip {_PLAIN_TABLE} {{\n{chain}\n}}\n")
+        control.run(location, ["nft", "-f", "-"], text=f"table ip {_PLAIN_TABLE} {{\n{chain}\n}}\n")
         return pid
 
-    def heal(self, control: Control, memory: str) -> None:
-        """Take both away."""
-        there = pod_place(database_of(control.plan), self.region)
-        control.run(there, ["nft", "delete", "table", "ip", _PLAIN_TABLE], check=False)
-        control.run(there, ["kill", memory], check=False)
+    def heal(self, control: Control, saved: str) -> None:
+        """Remove the redirect and stop the server."""
+        location = pod_place(database_of(control.plan), self.region)
+        control.run(location, ["nft", "delete", "table", "ip", _PLAIN_TABLE], check=False)
+        control.run(location, ["kill", saved], check=False)
+
+    def is_active(self, control: Control) -> bool:
+        """Confirm that the redirect is loaded."""
+        location = pod_place(database_of(control.plan), self.region)
+        return control.run(location, ["nft", "list", "table", "ip", _PLAIN_TABLE], check=False).code == 0
 
 
 _PLAIN_TABLE, _PLAIN_PORT = "planted_console", 18080
 _PLAIN_SERVER = f"""
 import http.server
-class Answer(http.server.BaseHTTPRequestHandler):
+class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         self.send_response(200)
         self.end_headers()
         self.wfile.write(b"up 1")
-http.server.ThreadingHTTPServer(("", {_PLAIN_PORT}), Answer).serve_forever()
+http.server.ThreadingHTTPServer(("", {_PLAIN_PORT}), Handler).serve_forever()
 """
 
 
@@ -171,7 +174,7 @@ http.server.ThreadingHTTPServer(("", {_PLAIN_PORT}), Answer).serve_forever()
 
 @dataclass(frozen=True)
 class Issued:
-    """A certificate and its key, PEM."""
+    """A certificate and its private key in PEM format."""
 
     certificate: bytes
     key: bytes
@@ -185,25 +188,25 @@ def issue(
     days: int = 365,
     usages: Sequence[x509.ObjectIdentifier] = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH),
 ) -> Issued:
-    """A certificate of the database's own authority, for these names and 127.0.0.1."""
-    home = control.pki / "database"
-    authority = x509.load_pem_x509_certificate((home / "ca.pem").read_bytes())
-    signer = serialization.load_pem_private_key((home / "ca-key.pem").read_bytes(), password=None)
-    if not isinstance(signer, ec.EllipticCurvePrivateKey):
-        raise FaultError(f"{home}/ca-key.pem: no elliptic key")
+    """Issue a certificate from the database CA with `names` and 127.0.0.1 as SANs, expiring in `days` days."""
+    directory = control.pki / "database"
+    ca = x509.load_pem_x509_certificate((directory / "ca.pem").read_bytes())
+    ca_key = serialization.load_pem_private_key((directory / "ca-key.pem").read_bytes(), password=None)
+    if not isinstance(ca_key, ec.EllipticCurvePrivateKey):
+        raise FaultError(f"{directory}/ca-key.pem is not an EC private key")
     key = ec.generate_private_key(ec.SECP256R1())
-    alternatives = [*(x509.DNSName(name) for name in names), x509.IPAddress(IPv4Address("127.0.0.1"))]
+    sans = [*(x509.DNSName(name) for name in names), x509.IPAddress(IPv4Address("127.0.0.1"))]
     certificate = (
-        _builder(common_name, authority.subject, key, days)
-        .add_extension(x509.SubjectAlternativeName(alternatives), critical=False)
+        _builder(common_name, ca.subject, key, days)
+        .add_extension(x509.SubjectAlternativeName(sans), critical=False)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-        .sign(signer, hashes.SHA256())
+        .sign(ca_key, hashes.SHA256())
     )
     return Issued(certificate.public_bytes(PEM), _private(key))
 
 
 def foreign_authority(name: str) -> Issued:
-    """Another authority."""
+    """Create a self-signed CA."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     constraints = x509.BasicConstraints(ca=True, path_length=0)
@@ -233,39 +236,39 @@ def _private(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 @dataclass(frozen=True)
 class Replication:
-    """Other settings of replication, which all members of the stand-in have in common."""
+    """Change Patroni's dynamic configuration, which all members share."""
 
     settings: Mapping[str, Any]
 
     def apply(self, control: Control) -> dict[str, Any]:
-        """Change them; those that they were are remembered."""
+        """Patch the settings and return their previous values."""
         before = self._ask(control, "GET", None)
         self._ask(control, "PATCH", dict(self.settings))
         return {name: before.get(name) for name in self.settings}
 
-    def heal(self, control: Control, memory: dict[str, Any]) -> None:
-        """Put the old ones back."""
-        self._ask(control, "PATCH", memory)
+    def heal(self, control: Control, saved: dict[str, Any]) -> None:
+        """Restore the previous values."""
+        self._ask(control, "PATCH", saved)
 
     def in_force(self, control: Control) -> bool:
-        """All members go by them."""
-        told = self._ask(control, "GET", None)
-        return all(told.get(name) == value for name, value in self.settings.items())
+        """Confirm that Patroni reports the settings."""
+        config = self._ask(control, "GET", None)
+        return all(config.get(name) == value for name, value in self.settings.items())
 
     def _ask(self, control: Control, method: str, body: dict[str, Any] | None) -> dict[str, Any]:
         for region in control.plan.regions:
-            if told := ask_patroni(control, region.name, "/config", method=method, body=body):
-                return told
-        raise FaultError("no member of the database answers at its REST interface")
+            if config := ask_patroni(control, region.name, "/config", method=method, body=body):
+                return config
+        raise FaultError("no database member responds on the Patroni REST API")
 
 
 @dataclass(frozen=True)
 class Reconfigured:
-    """A member that was started anew with another configuration.
+    """Restart a member with an edited Patroni configuration file.
 
     Attributes:
-        change: of its configuration.
-        anew: whether it begins without its data, before and after.
+        change: edits the parsed configuration in place.
+        wipe_data: whether to delete the data directory before each restart.
     """
 
     region: str
@@ -273,7 +276,7 @@ class Reconfigured:
     anew: bool = False
 
     def apply(self, control: Control) -> dict[str, Any]:
-        """Change the ConfigMap, and have the pod made anew; the old ConfigMap is remembered."""
+        """Edit the ConfigMap, recreate the pod, and return the previous ConfigMap."""
         before = control.get(self.region, self._path(control))
         if before is None:
             raise FaultError(f"{self.region}: the database has no ConfigMap")
@@ -284,9 +287,9 @@ class Reconfigured:
         self._restart(control)
         return before
 
-    def heal(self, control: Control, memory: dict[str, Any]) -> None:
-        """Put the old one back, and have the pod made anew once more."""
-        control.replace(self.region, self._path(control), memory)
+    def heal(self, control: Control, saved: dict[str, Any]) -> None:
+        """Restore the ConfigMap and recreate the pod."""
+        control.replace(self.region, self._path(control), saved)
         self._restart(control)
 
     def _path(self, control: Control) -> str:
@@ -296,92 +299,91 @@ class Reconfigured:
     def _restart(self, control: Control) -> None:
         plan = database_of(control.plan)
         pod = f"/api/v1/namespaces/{plan.namespace(self.region)}/pods/{plan.service}-0"
-        before = uid_of(control.get(self.region, pod))
+        before = _uid(control.get(self.region, pod))
         if self.anew:
             run_sql(control, self.region, _program(f"rm -rf {_DATA}/*"), check=False)
         control.delete(self.region, pod)
 
-        def back() -> bool:
-            found = control.get(self.region, pod)
-            return uid_of(found) not in ("", before) and is_ready(found or {})
+        def recreated() -> bool:
+            current = control.get(self.region, pod)
+            return _uid(current) not in ("", before) and is_ready(current or {})
 
-        wait_for(back, RESTART_WITHIN, f"{self.region}/{plan.service}-0 to serve with other settings")
+        wait_for(recreated, RESTART_WITHIN, f"{self.region}/{plan.service}-0 to become Ready")
 
 
 @dataclass(frozen=True)
 class StandbysTagged:
-    """Standbys, whichever they are when the fault is planted, that were started with other tags.
+    """Restart the current standbys with additional Patroni tags.
 
     Attributes:
-        tags: from the primary's region to the tags that they get besides their own.
-        most: how many of them at most, None for all.
+        tags: maps the primary's region to the tags to set.
+        limit: maximum number of standbys; None for all.
     """
 
     tags: Callable[[str], Mapping[str, Any]]
     most: int | None = None
 
     def apply(self, control: Control) -> dict[str, dict[str, Any]]:
-        """Start each of them anew; what is remembered is the ConfigMap of each region."""
+        """Restart the standbys and return their previous ConfigMaps by region."""
         tags = self.tags(primary_region(control))
         return {
             region: Reconfigured(region, lambda settings: settings["tags"].update(tags)).apply(control)
             for region in standby_regions(control)[: self.most]
         }
 
-    def heal(self, control: Control, memory: dict[str, dict[str, Any]]) -> None:
-        """Start them anew with the tags that they had."""
-        for region, before in memory.items():
+    def heal(self, control: Control, saved: dict[str, dict[str, Any]]) -> None:
+        """Restart the standbys with their previous tags."""
+        for region, before in saved.items():
             Reconfigured(region, lambda settings: None).heal(control, before)
 
 
 @dataclass(frozen=True)
 class StandbyFiltered:
-    """A packet filter in a pod of one region that has a standby when the fault is planted: the last such one.
+    """Load an nftables filter in a pod of the last region that currently has a standby.
 
     Attributes:
-        pod: its name, in the database's namespace.
-        chains: from the addresses of all other regions' pods, as nftables writes them, to what the filter holds.
+        pod: name of a pod in the database namespace.
+        chains: maps an nftables set of the other regions' pod CIDRs to the table body.
     """
 
     pod: str
     chains: Callable[[str], str]
 
     def apply(self, control: Control) -> str:
-        """Load it; what is remembered is where."""
+        """Load the filter and return its location."""
         standbys = standby_regions(control)
-        region = next((each.name for each in reversed(control.plan.regions) if each.name in standbys), None)
+        region = next((item.name for item in reversed(control.plan.regions) if item.name in standbys), None)
         if region is None:
             raise FaultError("the database has no standby")
-        there = f"{region}/{database_of(control.plan).namespace(region)}/{self.pod}"
-        others = ", ".join(str(each.pod_cidr) for each in control.plan.others(region))
-        Filter(there, self.chains(f"{{ {others} }}")).apply(control)
-        return there
+        location = f"{region}/{database_of(control.plan).namespace(region)}/{self.pod}"
+        remote_cidrs = ", ".join(str(item.pod_cidr) for item in control.plan.others(region))
+        Filter(location, self.chains(f"{{ {remote_cidrs} }}")).apply(control)
+        return location
 
-    def heal(self, control: Control, memory: str) -> None:
-        """Take it away."""
-        Filter(memory, "").heal(control, None)
+    def heal(self, control: Control, saved: str) -> None:
+        """Remove the filter."""
+        Filter(saved, "").heal(control, None)
 
 
 RESTART_WITHIN = timedelta(seconds=90)
 
 
-def uid_of(found: dict[str, Any] | None) -> str:
-    """Of an object; "" for none."""
-    return str((found or {}).get("metadata", {}).get("uid", ""))
+def _uid(manifest: dict[str, Any] | None) -> str:
+    return str((manifest or {}).get("metadata", {}).get("uid", ""))
 
 
 @dataclass(frozen=True)
 class Hung:
-    """The database's processes in a region stand still; their connections stay open."""
+    """Suspend Patroni and PostgreSQL in a region without closing their connections."""
 
     region: str
 
     def apply(self, control: Control) -> None:
-        """Stop them."""
+        """Send SIGSTOP."""
         self._signal(control, "SIGSTOP")
 
-    def heal(self, control: Control, memory: None) -> None:
-        """Let them go on."""
+    def heal(self, control: Control, saved: None) -> None:
+        """Send SIGCONT."""
         self._signal(control, "SIGCONT")
 
     def _signal(self, control: Control, name: str) -> None:
@@ -390,12 +392,12 @@ class Hung:
 
 _SIGNAL = """
 import os, pathlib, signal, sys
-here = os.readlink("/proc/self/ns/net")
+netns = os.readlink("/proc/self/ns/net")
 for folder in pathlib.Path("/proc").iterdir():
     try:
-        program, *words = (folder / "cmdline").read_bytes().split(b"\\0")
-        if folder.name.isdigit() and os.readlink(folder / "ns/net") == here and int(folder.name) != os.getpid():
-            patroni = b"/etc/patroni/patroni.yaml" in words
+        program, *args = (folder / "cmdline").read_bytes().split(b"\\0")
+        if folder.name.isdigit() and os.readlink(folder / "ns/net") == netns and int(folder.name) != os.getpid():
+            patroni = b"/etc/patroni/patroni.yaml" in args
             if patroni or program.startswith(b"postgres") or program.endswith(b"/postgres"):
                 os.kill(int(folder.name), getattr(signal, sys.argv[1]))
     except OSError:
@@ -405,72 +407,72 @@ for folder in pathlib.Path("/proc").iterdir():
 
 @dataclass(frozen=True)
 class ClientsKeptAtHome:
-    """Of the region where the primary is then, nobody but the database itself reaches other regions' databases.
+    """Drop new SQL connections from the primary's region to other regions, except the member's own.
 
     Attributes:
-        nodes: all nodes of each region, as `Control.run` names them.
+        nodes: the `Control.run` locations of all nodes, by region.
     """
 
     nodes: Mapping[str, tuple[str, ...]]
 
     def apply(self, control: Control) -> str:
-        """Load a packet filter on all nodes of the region, which is remembered."""
+        """Load the filter on every node of the primary's region and return that region."""
         plan, region = database_of(control.plan), primary_region(control)
-        own = next(each for each in control.plan.regions if each.name == region)
-        others = ", ".join(str(each.pod_cidr) for each in control.plan.others(region))
+        local = next(item for item in control.plan.regions if item.name == region)
+        remote_cidrs = ", ".join(str(item.pod_cidr) for item in control.plan.others(region))
         path = f"/api/v1/namespaces/{plan.namespace(region)}/pods/{plan.service}-0"
         member = (control.get(region, path) or {})["status"]["podIP"]
         match = (
-            f"ip saddr {own.pod_cidr} ip saddr != {member} ip daddr {{ {others} }} "
+            f"ip saddr {local.pod_cidr} ip saddr != {member} ip daddr {{ {remote_cidrs} }} "
             f"tcp dport {plan.sql_port} tcp flags & (syn | ack) == syn"
         )
         for node in self.nodes[region]:
             Filter(node, f"  chain forward {{ type filter hook forward priority -10; {match} drop; }}").apply(control)
         return region
 
-    def heal(self, control: Control, memory: str) -> None:
-        """Take it away."""
-        for node in self.nodes[memory]:
+    def heal(self, control: Control, saved: str) -> None:
+        """Remove the filter."""
+        for node in self.nodes[saved]:
             Filter(node, "").heal(control, None)
 
 
 @dataclass(frozen=True)
 class EndsWithOthers:
-    """A script beside a member ends it whenever another region's is lost: failures propagate.
+    """Run a script that kills a member when the member in `other` has been unreachable for 2 s.
 
-    One attempt that fails is no loss: it may be the machine that is too busy.
+    A single failed connection is ignored, because a busy host can cause it.
     """
 
     region: str
     other: str
 
     def apply(self, control: Control) -> str:
-        """Start the script; what is remembered is its pid."""
+        """Start the script and return its PID."""
         plan = database_of(control.plan)
         path = f"/api/v1/namespaces/{plan.namespace(self.other)}/pods/{plan.service}-0"
         address = ((control.get(self.other, path) or {}).get("status") or {}).get("podIP", "")
-        begin = 'setsid "$0" -I -c "$1" "$2" "$3" "$4" < /dev/null > /dev/null 2>&1 & echo $!'
-        argv = ["sh", "-c", begin, sys.executable, _ENDS, address, str(plan.sql_port), _SIGNAL]
+        launcher = 'setsid "$0" -I -c "$1" "$2" "$3" "$4" < /dev/null > /dev/null 2>&1 & echo $!'
+        argv = ["sh", "-c", launcher, sys.executable, _ENDS, address, str(plan.sql_port), _SIGNAL]
         return control.run(pod_place(plan, self.region), argv).out.strip()
 
-    def heal(self, control: Control, memory: str) -> None:
-        """End the script."""
-        control.run(pod_place(database_of(control.plan), self.region), ["kill", memory], check=False)
+    def heal(self, control: Control, saved: str) -> None:
+        """Stop the script."""
+        control.run(pod_place(database_of(control.plan), self.region), ["kill", saved], check=False)
 
 
 _ENDS = """
 import socket, subprocess, sys, time
 address, port, script = sys.argv[1:]
-silent_since, ended = None, False
+down_since, killed = None, False
 while True:
     try:
         socket.create_connection((address, int(port)), 1).close()
-        silent_since, ended = None, False
+        down_since, killed = None, False
     except OSError:
-        silent_since = silent_since or time.monotonic()
-    if silent_since and not ended and time.monotonic() - silent_since > 2:
+        down_since = down_since or time.monotonic()
+    if down_since and not killed and time.monotonic() - down_since > 2:
         subprocess.run([sys.executable, "-I", "-c", script, "SIGKILL"])
-        ended = True
+        killed = True
     time.sleep(0.2)
 """
 
@@ -484,7 +486,7 @@ def replicated(
     follows: frozenset[str] = frozenset(),
     layer: Layer | None = None,
 ) -> Fault:
-    """Other settings of replication than those that were planned."""
+    """Return a fault that changes Patroni's dynamic configuration."""
     step = Replication(settings)
     return database_fault(name, summary, requirement, step, confirm=step.in_force, follows=follows, layer=layer)
 
@@ -498,16 +500,16 @@ def database_fault(
     follows: frozenset[str] = frozenset(),
     layer: Layer | None = None,
 ) -> Fault:
-    """A fault that only a running database can have; its layer is by default that which its requirement speaks of."""
-    told = layer or (Layer.SERVICE if requirement.startswith("DB-SURV") else Layer.SQL)
-    return Fault(name, summary, told, requirement, steps, confirm, follows - {requirement}, database=True)
+    """Return a fault that needs a running database. `layer` defaults to SERVICE for DB-SURV, otherwise to SQL."""
+    layer = layer or (Layer.SERVICE if requirement.startswith("DB-SURV") else Layer.SQL)
+    return Fault(name, summary, layer, requirement, steps, confirm, follows - {requirement}, database=True)
 
 
 def stateful_set_path(plan: DatabasePlan, region: LabRegion) -> str:
-    """Where the API has the database's StatefulSet."""
+    """Return the API path of the database's StatefulSet."""
     return f"/apis/apps/v1/namespaces/{plan.namespace(region.name)}/statefulsets/{plan.service}"
 
 
 def budget_path(plan: DatabasePlan, region: LabRegion) -> str:
-    """Where the API has the database's PodDisruptionBudget."""
+    """Return the API path of the database's PodDisruptionBudget."""
     return f"/apis/policy/v1/namespaces/{plan.namespace(region.name)}/poddisruptionbudgets/{plan.service}-budget"

@@ -16,46 +16,46 @@ from lab.topology import API_SERVER_PORT, LabNode, LabRegion
 
 
 def place(node: LabNode) -> str:
-    """A node as `Control.run` names it."""
+    """Return the `Control.run` location of a node."""
     return f"{node.region}/{node.alias}"
 
 
-def kernel_routes(control: Control, where: str, prefix: str | None = None) -> list[dict[str, Any]]:
-    """The main table of a node, or the routes of exactly one prefix of it, as `ip -j route` tells them."""
+def kernel_routes(control: Control, location: str, prefix: str | None = None) -> list[dict[str, Any]]:
+    """Return the `ip -j route` entries of the main table, optionally for one exact prefix."""
     argv = ["ip", "-j", "-d", "route", "show", "table", "main"] + (["exact", prefix] if prefix else [])
-    found: list[dict[str, Any]] = json.loads(control.run(where, argv).out or "[]")
-    return found
+    routes: list[dict[str, Any]] = json.loads(control.run(location, argv).out or "[]")
+    return routes
 
 
 def route_is_gone(node: LabNode, prefix: object) -> Confirm:
-    """The node's kernel has no usable route of that prefix."""
+    """Confirm that a node's FIB has no unicast route for a prefix."""
     return lambda control: all(
         route.get("type", "unicast") != "unicast" for route in kernel_routes(control, place(node), str(prefix))
     )
 
 
 def route_is_there(node: LabNode, prefix: object) -> Confirm:
-    """The node's kernel has a route of that prefix, of whatever kind."""
+    """Confirm that a node's FIB has a route of any type for a prefix."""
     return lambda control: bool(kernel_routes(control, place(node), str(prefix)))
 
 
-def table_is_loaded(where: str) -> Confirm:
-    """The planted packet filter is in the kernel."""
-    return lambda control: control.run(where, ["nft", "list", "table", *PLANTED_TABLE], check=False).code == 0
+def table_is_loaded(location: str) -> Confirm:
+    """Confirm that the injected nftables table is loaded."""
+    return lambda control: control.run(location, ["nft", "list", "table", *PLANTED_TABLE], check=False).code == 0
 
 
-def command_succeeds(where: str, argv: Sequence[str], *, succeeds: bool = True) -> Confirm:
-    """That command at that place ends with 0, or does not."""
-    return lambda control: (control.run(where, argv, check=False).code == 0) is succeeds
+def command_succeeds(location: str, argv: Sequence[str], *, succeeds: bool = True) -> Confirm:
+    """Confirm that a command exits, or does not exit, with 0."""
+    return lambda control: (control.run(location, argv, check=False).code == 0) is succeeds
 
 
 def dropped(node: LabNode, match: str) -> Filter:
-    """The node drops what it forwards and that matches."""
+    """Return a step that drops matching forwarded packets on a node."""
     return Filter(place(node), _drops(match))
 
 
 def dropped_in(region: LabRegion, match: str) -> tuple[Filter, ...]:
-    """All nodes of the region do."""
+    """Return steps that drop matching forwarded packets on every node of a region."""
     return filtered_in(region, _drops(match))
 
 
@@ -64,28 +64,28 @@ def _drops(match: str) -> str:
 
 
 def filtered_in(region: LabRegion, chains: str) -> tuple[Filter, ...]:
-    """All nodes of the region have those chains, as nftables writes them."""
+    """Return steps that load nftables chains on every node of a region."""
     return tuple(Filter(place(node), chains) for node in region.nodes)
 
 
 def between(source: LabRegion, target: LabRegion) -> str:
-    """What pods of one region send to those of another, as nftables matches it."""
+    """Return the nftables match for pod traffic from one region to another."""
     return f"ip saddr {source.plan.pod_cidr} ip daddr {target.plan.pod_cidr}"
 
 
 @dataclass(frozen=True)
 class FullMap:
-    """A node delivers to the pods that it has and to one more, and then has no room for a further one.
+    """Simulate a full BPF map, ipset or neighbour table: new pods on the node are unreachable.
 
-    So does a BPF map, an ipset or a neighbour table that is full. The one more is the verifier's standing probe.
+    One entry is left free for the suite's long-lived probe pod.
     """
 
     node: LabNode
 
     def apply(self, control: Control) -> None:
-        """Load a packet filter whose set of known pods has one free place."""
+        """Load a filter whose set holds the existing pod IPs and one free entry."""
         pods = control.get(self.node.region, "/api/v1/pods") or {}
-        known = sorted(
+        pod_ips = sorted(
             {
                 address
                 for pod in pods.get("items", ())
@@ -94,15 +94,15 @@ class FullMap:
                 if address
             }
         )
-        elements = f"elements = {{ {', '.join(known)} }}" if known else ""
+        elements = f"elements = {{ {', '.join(pod_ips)} }}" if pod_ips else ""
         self._filter(
-            f"  set known {{ type ipv4_addr; flags dynamic; size {len(known) + 1}; {elements} }}\n"
+            f"  set known {{ type ipv4_addr; flags dynamic; size {len(pod_ips) + 1}; {elements} }}\n"
             "  chain deliver { ip daddr @known accept; add @known { ip daddr } accept; counter drop; }\n"
             f"  chain forward {{ type filter hook forward priority -10; ip daddr {self.node.block} jump deliver; }}"
         ).apply(control)
 
-    def heal(self, control: Control, memory: None) -> None:
-        """Take the packet filter away."""
+    def heal(self, control: Control, saved: None) -> None:
+        """Remove the filter."""
         self._filter("").heal(control, None)
 
     def _filter(self, body: str) -> Filter:
@@ -111,14 +111,13 @@ class FullMap:
 
 @dataclass(frozen=True)
 class DropsUnlessServed:
-    """A node that forwards nothing while all of those addresses refuse it at that port, or say that nobody is there.
+    """Run a health script that stops forwarding on a node while all `addresses` refuse `port` or are unreachable.
 
-    So does a health script that takes a node out of service because something else is down. It takes a slow answer for
-    no refusal, and leaves alone whom the node has a session with: BIRD takes a second connection of a peer with
-    graceful restart for the peer's restart, and gives up the session.
+    A timeout does not count as a failure. Addresses with an established connection are not probed: with graceful
+    restart, BIRD treats a second connection as a peer restart and drops the session.
 
     Attributes:
-        settled: for so long they must have answered again until it forwards.
+        hold_down: how long the node keeps dropping after an address has recovered.
     """
 
     node: LabNode
@@ -127,23 +126,23 @@ class DropsUnlessServed:
     settled: timedelta = timedelta(0)
 
     def apply(self, control: Control) -> str:
-        """Start the script; what is remembered is its pid."""
-        words = (str(self.port), str(self.settled.total_seconds()), *map(str, self.addresses))
-        return begin(control, place(self.node), _WATCHDOG, *words)
+        """Start the script and return its PID."""
+        args = (str(self.port), str(self.settled.total_seconds()), *map(str, self.addresses))
+        return begin(control, place(self.node), _WATCHDOG, *args)
 
-    def heal(self, control: Control, memory: str) -> None:
-        """End it, and let the node forward."""
-        control.run(place(self.node), ["kill", memory], check=False)
+    def heal(self, control: Control, saved: str) -> None:
+        """Stop the script and restore forwarding."""
+        control.run(place(self.node), ["kill", saved], check=False)
         Filter(place(self.node), "").heal(control, None)
 
 
-WATCHDOG_NAME = "drops-unless-served"
+WATCHDOG_NAME = "forwarding-watchdog"
 
 
-def begin(control: Control, where: str, program: str, *words: str) -> str:
-    """Start a Python program there that goes on by itself; its pid."""
+def begin(control: Control, location: str, program: str, *args: str) -> str:
+    """Start Python source code in a new session at a location and return its PID."""
     script = 'setsid python3 -I -S -c "$0" "$@" < /dev/null > /dev/null 2>&1 & echo $!'
-    return control.run(where, ["sh", "-c", script, program, *words]).out.strip()
+    return control.run(location, ["sh", "-c", script, program, *args]).out.strip()
 
 
 _WATCHDOG = f"""
@@ -153,13 +152,13 @@ table = "{" ".join(PLANTED_TABLE)}"
 rules = "table " + table + " {{\\n chain forward {{ type filter hook forward priority -10; policy drop; }}\\n}}\\n"
 port = int(sys.argv[1])
 def in_session(address):
-    far, ports = socket.inet_aton(address)[::-1].hex().upper() + ":", "%04X" % port
+    peer, port_hex = socket.inet_aton(address)[::-1].hex().upper() + ":", "%04X" % port
     with open("/proc/net/tcp") as connections:
-        for _, near, remote, state, *_ in map(str.split, connections):
-            if state == "01" and remote.startswith(far) and ports in (near[-4:], remote[-4:]):
+        for _, local, remote, state, *_ in map(str.split, connections):
+            if state == "01" and remote.startswith(peer) and port_hex in (local[-4:], remote[-4:]):
                 return True
     return False
-def away(address):
+def is_down(address):
     if in_session(address):
         return False
     try:
@@ -172,7 +171,7 @@ def away(address):
 dropping, until = False, 0.0
 while True:
     now = time.monotonic()
-    if all(map(away, sys.argv[3:])):
+    if all(map(is_down, sys.argv[3:])):
         until = now + float(sys.argv[2])
         down = True
     else:
@@ -185,20 +184,17 @@ while True:
 
 
 CORDON_WITHIN = timedelta(seconds=10)
-"""How long it may take until something comes of cordoning a node, or of uncordoning it."""
+"""How long a cordon or uncordon may take to have its effect."""
 
 
 @dataclass(frozen=True)
 class WhileCordoned:
-    """A program that does something to a node for as long as that is cordoned.
-
-    So does automation that takes a node out of service before it is empty.
+    """Simulate automation that takes a node out of service on cordon, before it is drained.
 
     Attributes:
-        node: whose cordon it looks for.
-        region: the node's.
-        host: where it runs.
-        commands: what it does, and what undoes it.
+        node: the node to watch, in `region`.
+        host: the node that runs the script.
+        commands: returns the commands to run on cordon and on uncordon.
     """
 
     node: LabNode
@@ -207,34 +203,34 @@ class WhileCordoned:
     commands: Callable[[Control], tuple[Sequence[str], Sequence[str]]]
 
     def apply(self, control: Control) -> str:
-        """Start the program; what is remembered is its pid."""
+        """Start the script and return its PID."""
         server, tokens = self.region.nodes[0].address, control.pki / self.region.name / "tokens.json"
-        told = [str(server), API_SERVER_PORT, str(tokens), ADMIN.user, node_path(self.node), *self.commands(control)]
-        return begin(control, place(self.host), _FOLLOW_CORDON, json.dumps(told))
+        args = [str(server), API_SERVER_PORT, str(tokens), ADMIN.user, node_path(self.node), *self.commands(control)]
+        return begin(control, place(self.host), _FOLLOW_CORDON, json.dumps(args))
 
-    def heal(self, control: Control, memory: str) -> None:
-        """End it; it undoes what it did."""
-        control.run(place(self.host), ["kill", memory], check=False)
+    def heal(self, control: Control, saved: str) -> None:
+        """Stop the script, which reverts its change."""
+        control.run(place(self.host), ["kill", saved], check=False)
 
 
 def node_path(node: LabNode) -> str:
-    """Where the API has a node."""
+    """Return the API path of a Node."""
     return f"/api/v1/nodes/{node.name}"
 
 
 def when_cordoned(node: LabNode, effect: Confirm) -> Confirm:
-    """That is so once the node is cordoned, and no more once it is not; it is cordoned to see that."""
+    """Cordon and uncordon a node to confirm that `effect` holds only while it is cordoned."""
 
-    def cordon(control: Control, *, to: bool | None) -> None:
-        control.patch(node.region, node_path(node), {"spec": {"unschedulable": to}})
+    def cordon(control: Control, *, unschedulable: bool | None) -> None:
+        control.patch(node.region, node_path(node), {"spec": {"unschedulable": unschedulable}})
 
     def confirm(control: Control) -> bool:
-        cordon(control, to=True)
+        cordon(control, unschedulable=True)
         try:
-            wait_for(lambda: effect(control), CORDON_WITHIN, f"what is done when {node.name} is cordoned")
+            wait_for(lambda: effect(control), CORDON_WITHIN, f"the cordon of {node.name} to take effect")
         finally:
-            cordon(control, to=None)
-        wait_for(lambda: not effect(control), CORDON_WITHIN, f"{node.name} to be as before it was cordoned")
+            cordon(control, unschedulable=None)
+        wait_for(lambda: not effect(control), CORDON_WITHIN, f"the uncordon of {node.name} to take effect")
         return True
 
     return confirm
@@ -242,13 +238,11 @@ def when_cordoned(node: LabNode, effect: Confirm) -> Confirm:
 
 @dataclass(frozen=True)
 class WhileRefused:
-    """A program that does something for as long as an address refuses connections at a port.
-
-    So does automation that draws conclusions from the loss of something else.
+    """Simulate automation that reacts while a TCP port refuses connections.
 
     Attributes:
-        host: where it runs.
-        commands: what it does, and what undoes it.
+        host: the node that runs the script.
+        commands: returns the commands to run when the port closes and when it reopens.
     """
 
     host: LabNode
@@ -257,56 +251,56 @@ class WhileRefused:
     commands: Callable[[Control], tuple[Sequence[str], Sequence[str]]]
 
     def apply(self, control: Control) -> str:
-        """Start the program; what is remembered is its pid."""
-        told = [str(self.address), self.port, *self.commands(control)]
-        return begin(control, place(self.host), _FOLLOW_PORT, json.dumps(told))
+        """Start the script and return its PID."""
+        args = [str(self.address), self.port, *self.commands(control)]
+        return begin(control, place(self.host), _FOLLOW_PORT, json.dumps(args))
 
-    def heal(self, control: Control, memory: str) -> None:
-        """End it; it undoes what it did."""
-        control.run(place(self.host), ["kill", memory], check=False)
+    def heal(self, control: Control, saved: str) -> None:
+        """Stop the script, which reverts its change."""
+        control.run(place(self.host), ["kill", saved], check=False)
 
     def runs(self, control: Control) -> bool:
-        """The program is there."""
+        """Confirm that the script is running."""
         return control.run(place(self.host), ["pgrep", "-f", FOLLOWER_NAME], check=False).code == 0
 
 
 _FOLLOW = """
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
-begun = False
+active = False
 try:
     while True:
-        if holds() != begun:
-            begun = not begun
-            subprocess.run(begin if begun else end)
+        if condition() != active:
+            active = not active
+            subprocess.run(inject if active else revert)
         time.sleep(0.2)
 finally:
-    if begun:
-        subprocess.run(end)
+    if active:
+        subprocess.run(revert)
 """
-"""Runs one command when something begins to hold, and the other when it no longer does, or at its own end."""
+"""Runs `inject` when `condition()` becomes true, and `revert` when it becomes false or on SIGTERM."""
 
-FOLLOWER_NAME = "does-while-refused"
+FOLLOWER_NAME = "refused-port-watcher"
 
 _FOLLOW_PORT = f"""
 # {FOLLOWER_NAME}
 import json, signal, socket, subprocess, sys, time
-address, port, begin, end = json.loads(sys.argv[1])
-def holds():
+address, port, inject, revert = json.loads(sys.argv[1])
+def condition():
     try:
         socket.create_connection((address, port), 0.5).close()
     except ConnectionRefusedError:
         return True
     except OSError:
-        return begun
+        return active
     return False
 {_FOLLOW}"""
 
 _FOLLOW_CORDON = f"""
 import http.client, json, signal, ssl, subprocess, sys, time
-server, port, tokens, user, path, begin, end = json.loads(sys.argv[1])
+server, port, tokens, user, path, inject, revert = json.loads(sys.argv[1])
 token = next(each["token"] for each in json.load(open(tokens)) if each["user"] == user)
 api = http.client.HTTPSConnection(server, port, context=ssl._create_unverified_context())
-def holds():
+def condition():
     api.request("GET", path, headers={{"Authorization": "Bearer " + token}})
     return bool(json.load(api.getresponse())["spec"].get("unschedulable"))
 {_FOLLOW}"""

@@ -1,4 +1,4 @@
-"""What faults of policy are made of, whatever the mesh: looks at what a node enforces, and meddling with it."""
+"""Fault steps that tamper with a node's policy enforcement rules, and conditions on those rules."""
 
 from __future__ import annotations
 
@@ -11,67 +11,60 @@ from lab.faults.steps.node import begin, place
 from lab.topology import LabNode, LabRegion, LabTopology
 
 APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
-"""The annotation in which `kubectl apply` notes what it was given."""
 
 
 def rules_on(control: Control, node: LabNode, table: str) -> str:
-    """What a node has in its kernel by way of policy, "" for nothing.
-
-    Args:
-        control: power over the lab.
-        node: where to look.
-        table: family and name of the nftables table that enforces policy.
-    """
+    """Return the listing of an nftables table ("FAMILY NAME") on a node, or "" if it is absent."""
     return control.run(place(node), ["nft", "list", "table", *table.split()], check=False).out
 
 
 def rules_in(control: Control, region: LabRegion, table: str) -> str:
-    """The same of all nodes of a region: a pod that a check made anew is not on the node where it began."""
+    """Return the listings from all nodes of a region, because a check may have moved a pod to another node."""
     return "".join(rules_on(control, node, table) for node in region.nodes)
 
 
 def says(region: LabRegion, table: str, text: str, *, present: bool = True) -> Confirm:
-    """A node of the region has that text in its rules, or none has it any longer."""
+    """Confirm that `text` occurs, or does not occur, in an nftables table of a region's nodes."""
     return lambda control: (text in rules_in(control, region, table)) is present
 
 
 def all_of(*confirms: Confirm) -> Confirm:
-    """Every one of them."""
+    """Confirm that all conditions hold."""
     return lambda control: all(confirm(control) for confirm in confirms)
 
 
 def is_not_ready(path: str, region: LabRegion) -> Confirm:
-    """The pod is there, and not Ready."""
+    """Confirm that a pod exists and is not Ready."""
 
     def confirm(control: Control) -> bool:
         status = (control.get(region.name, path) or {}).get("status") or {}
         conditions: Iterable[dict[str, str]] = status.get("conditions") or ()
-        return any(each["type"] == "Ready" and each["status"] == "False" for each in conditions)
+        return any(condition["type"] == "Ready" and condition["status"] == "False" for condition in conditions)
 
     return confirm
 
 
 @dataclass(frozen=True)
 class PodRestarted:
-    """A pod is deleted; its owner makes it anew, under the rules that are there by now."""
+    """Delete a pod, so that its controller recreates it under the current policy."""
 
     region: LabRegion
     path: str
 
     def apply(self, control: Control) -> None:
-        """Delete it."""
+        """Delete the pod."""
         control.delete(self.region.name, self.path)
 
-    def heal(self, control: Control, memory: None) -> None:
-        """Nothing: it has been made anew, and gets well with what ailed it."""
+    def heal(self, control: Control, saved: None) -> None:
+        """Do nothing: the new pod recovers when the other steps are reverted."""
 
 
 @dataclass(frozen=True)
 class Meddling:
-    """A script on a node meddles with a packet filter table each time that its owner writes it.
+    """Run a script that alters an nftables table whenever the CNI agent writes it.
 
     Attributes:
-        program: in Python; it is told family and name of the table.
+        program: Python source code. Its arguments are the table's family and name.
     """
 
     node: LabNode
@@ -79,13 +72,13 @@ class Meddling:
     program: str
 
     def apply(self, control: Control) -> tuple[str, str]:
-        """Start the script; what is remembered is its pid, and the table."""
+        """Start the script and return its PID and the table's previous listing."""
         rules = rules_on(control, self.node, self.table)
         return begin(control, place(self.node), self.program, *self.table.split()), rules
 
-    def heal(self, control: Control, memory: tuple[str, str]) -> None:
-        """End it with what it has started, and put the table back: whoever made it takes it for granted."""
-        pid, rules = memory
+    def heal(self, control: Control, saved: tuple[str, str]) -> None:
+        """Kill the script's process group and restore the table, which the agent does not resync."""
+        pid, rules = saved
         control.run(place(self.node), ["kill", "--", f"-{pid}"], check=False)
         script = f"table {self.table}\ndelete table {self.table}\n{rules}"
         control.run(place(self.node), ["nft", "-f", "-"], text=script)
@@ -101,43 +94,43 @@ for event in events.stdout:
     if event.split()[2:4] == table:
         subprocess.run(["nft", "delete", "table", *table], stderr=subprocess.DEVNULL)
 """
-"""Throws the table away whenever it comes."""
+"""Deletes the table whenever it is created."""
 
 KEEPER = """
 import subprocess, sys
 table = sys.argv[1:]
-def listed():
+def list_table():
     return subprocess.run(["nft", "-s", "list", "table", *table], capture_output=True, text=True).stdout
-kept = listed()
+snapshot = list_table()
 events = subprocess.Popen(["nft", "monitor", "new"], stdout=subprocess.PIPE, text=True)
 for event in events.stdout:
-    if " ".join(table) in event and listed() != kept:
+    if " ".join(table) in event and list_table() != snapshot:
         name = "table " + " ".join(table)
-        subprocess.run(["nft", "-f", "-"], input=name + "\\ndelete " + name + "\\n" + kept, text=True)
+        subprocess.run(["nft", "-f", "-"], input=name + "\\ndelete " + name + "\\n" + snapshot, text=True)
 """
-"""Puts the table back to what it was at the beginning whenever it changes."""
+"""Restores the initial table whenever it changes."""
 
-LET_IN = "let in by node ports"
-"""The comment of the rule that `LET_IN_FIRST` puts first."""
+LET_IN = "accept NodePort traffic"
+"""The comment of the rule that `ACCEPT_NODEPORT_SCRIPT` inserts."""
 
 LET_IN_FIRST = f"""
-# kube-proxy marks what comes by a node port (0x4000), for it is to get the node's own address later.
+# kube-proxy marks NodePort traffic with 0x4000 for later SNAT.
 import subprocess, sys
 table = sys.argv[1:]
-rule = [*table, "forward", "meta", "mark", "and", "0x4000", "!=", "0", "counter", "accept", "comment", '"{LET_IN}"']
-def put_first():
-    listed = subprocess.run(["nft", "list", "chain", *table, "forward"], capture_output=True, text=True)
-    if listed.returncode == 0 and "{LET_IN}" not in listed.stdout:
+rule = [*table, *"forward meta mark and 0x4000 != 0 counter accept comment".split(), '"{LET_IN}"']
+def insert_rule():
+    listing = subprocess.run(["nft", "list", "chain", *table, "forward"], capture_output=True, text=True)
+    if listing.returncode == 0 and "{LET_IN}" not in listing.stdout:
         subprocess.run(["nft", "insert", "rule", *rule])
 events = subprocess.Popen(["nft", "monitor", "new", "tables"], stdout=subprocess.PIPE, text=True)
-put_first()
+insert_rule()
 for event in events.stdout:
     if event.split()[2:4] == table:
-        put_first()
+        insert_rule()
 """
 
 
 def database_pod(lab: LabTopology, region: LabRegion) -> str:
-    """The API path of the region's first database pod."""
+    """Return the API path of a region's first database pod."""
     plan = database_of(lab.plan)
     return f"/api/v1/namespaces/{plan.namespace(region.name)}/pods/{plan.service}-0"

@@ -1,7 +1,6 @@
-"""A fault's step: some packets of a node go through a process that gives them back later, or changed.
+"""A fault step that delays packets or sets their DF bit in a userspace TUN relay.
 
-It does what many kernels cannot: few have a delay line (netem), and newer ones let no user namespace rewrite headers by
-packet filter.
+Many kernels lack netem, and newer ones forbid nftables payload rewriting in user namespaces.
 """
 
 from __future__ import annotations
@@ -13,23 +12,20 @@ from lab.faults.model import Confirm, Control
 from lab.faults.steps.node import begin, place
 from lab.topology import LabNode, LabRegion
 
-_DEVICE = "detour0"
+_DEVICE = "relay0"
 _TABLE = 99
 _RETURN, _LEAVE, _GO_ON = 10, 11, 12
-"""Preferences of the rules: who comes back passes the rule that sends packets on their way."""
+"""Rule preferences. Reinjected packets skip the rule that diverts packets to the relay."""
 
 
 @dataclass(frozen=True)
 class Detour:
-    """Packets of a node that are read from a TUN device, and written back to it.
-
-    The node forwards them once more then, so they have a hop less to live. Nobody else notices more than what is said
-    here.
+    """Relay packets of a node through a TUN device. The second forwarding pass decrements their TTL.
 
     Attributes:
-        which: the packets, in the words of `ip rule`.
-        delay: for how long they are kept.
-        whole: they come back with the mark that forbids to fragment them.
+        selector: an `ip rule` selector for the packets.
+        delay: the added latency.
+        set_df: whether to set the Don't Fragment bit.
     """
 
     node: LabNode
@@ -38,13 +34,13 @@ class Detour:
     whole: bool = False
 
     def apply(self, control: Control) -> str:
-        """Start the relay, then lead the packets to it; what is remembered is the relay's pid."""
-        there = place(self.node)
-        pid = begin(control, there, _RELAY, _DEVICE, str(self.delay.total_seconds()), str(int(self.whole)))
+        """Start the relay, divert the packets to it, and return its PID."""
+        location = place(self.node)
+        pid = begin(control, location, _RELAY, _DEVICE, str(self.delay.total_seconds()), str(int(self.whole)))
         ready = f"until ip link set {_DEVICE} up mtu 9000 2> /dev/null; do kill -0 {pid} || exit; sleep 0.05; done"
         settings = f"/proc/sys/net/ipv4/conf/{_DEVICE}"
         control.run(
-            there,
+            location,
             [
                 "sh",
                 "-ec",
@@ -57,28 +53,28 @@ class Detour:
         )
         return pid
 
-    def heal(self, control: Control, memory: str) -> None:
-        """Lead the packets past the relay again, and end it."""
+    def heal(self, control: Control, saved: str) -> None:
+        """Remove the routing rules and stop the relay."""
         rules = "; ".join(f"ip rule del preference {preference}" for preference in (_LEAVE, _RETURN, _GO_ON))
-        control.run(place(self.node), ["sh", "-c", f"{rules}; kill {memory}; true"])
+        control.run(place(self.node), ["sh", "-c", f"{rules}; kill {saved}; true"])
 
 
 def tunnels_to(target: LabRegion, port: int) -> str:
-    """What a node's tunnels send to the nodes of a region, as `Detour.which` takes it."""
+    """Return the `ip rule` selector for tunnel packets to a region's nodes."""
     return f"to {target.plan.node_cidr} ipproto udp dport {port}"
 
 
 def is_led_astray(node: LabNode) -> Confirm:
-    """Packets of the node take the detour."""
+    """Confirm that a node diverts packets to the relay."""
     return lambda control: f"lookup {_TABLE}" in control.run(place(node), ["ip", "rule"]).out
 
 
 _RELAY = """
 import collections, fcntl, os, select, struct, sys, time
-name, delay, whole = sys.argv[1], float(sys.argv[2]), sys.argv[3] == "1"
+name, delay, set_df = sys.argv[1], float(sys.argv[2]), sys.argv[3] == "1"
 tun = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
 fcntl.ioctl(tun, 0x400454CA, struct.pack("16sH", name.encode(), 0x1001))  # TUNSETIFF; IFF_TUN | IFF_NO_PI
-def marked(packet):
+def with_df(packet):
     size = (packet[0] & 15) * 4
     header = bytearray(packet[:size])
     header[6] |= 0x40  # DF
@@ -87,16 +83,16 @@ def marked(packet):
     total = (total & 0xFFFF) + (total >> 16)
     header[10:12] = struct.pack("!H", ~(total + (total >> 16)) & 0xFFFF)
     return bytes(header) + packet[size:]
-late = collections.deque()
+queue = collections.deque()
 while True:
-    wait = max(0.0, late[0][0] - time.monotonic()) if late else None
+    wait = max(0.0, queue[0][0] - time.monotonic()) if queue else None
     if select.select([tun], [], [], wait)[0]:
         packet = os.read(tun, 65536)
-        late.append((time.monotonic() + delay, marked(packet) if whole else packet))
-    while late and late[0][0] <= time.monotonic():
+        queue.append((time.monotonic() + delay, with_df(packet) if set_df else packet))
+    while queue and queue[0][0] <= time.monotonic():
         try:
-            os.write(tun, late.popleft()[1])
+            os.write(tun, queue.popleft()[1])
         except OSError:
-            pass  # what the kernel does not take is lost, as on a wire
+            pass  # drop packets that the kernel rejects
 """
-"""Reads packets from a TUN device and writes each back to it when its time has come."""
+"""Reads packets from a TUN device and writes them back after the delay."""

@@ -1,4 +1,4 @@
-"""Certificates of an authority that nobody in the lab trusts."""
+"""Issue certificates from a CA that no lab component trusts."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from cryptography.x509.oid import NameOID
 
 @cache
 def foreign_authority() -> x509.Certificate:
-    """The certificate of an authority that nobody in the lab has heard of."""
-    return _certificate(_foreign_key(), "Somebody Else's CA", ())
+    """Return the certificate of the untrusted CA."""
+    return _certificate(_foreign_key(), "Untrusted CA", ())
 
 
 def foreign_certificate(names: Sequence[str]) -> tuple[bytes, bytes]:
-    """Certificate and key, PEM, that the foreign authority has issued for a server of these names."""
+    """Issue a server certificate with these SANs. Return the certificate and its key in PEM format."""
     key = ec.generate_private_key(ec.SECP256R1())
     return _pem(_certificate(key, names[0], names)), key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
@@ -27,12 +27,12 @@ def foreign_certificate(names: Sequence[str]) -> tuple[bytes, bytes]:
 
 
 def foreign_authority_pem() -> bytes:
-    """The foreign authority as a file of trusted certificates."""
+    """Return the CA certificate in PEM format."""
     return _pem(foreign_authority())
 
 
 def is_foreign(certificate: bytes) -> bool:
-    """Whether a certificate, PEM, names the foreign authority as its issuer."""
+    """Return whether the issuer of a PEM certificate is the untrusted CA."""
     return x509.load_pem_x509_certificate(certificate).issuer == foreign_authority().subject
 
 
@@ -42,8 +42,8 @@ def _foreign_key() -> ec.EllipticCurvePrivateKey:
 
 
 def _certificate(key: ec.EllipticCurvePrivateKey, name: str, names: Sequence[str]) -> x509.Certificate:
-    """Of a server with these names, or, without any, of the authority itself."""
-    issuer = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "Somebody Else's CA")])
+    """Sign a server certificate, or the CA's own if `names` is empty."""
+    issuer = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "Untrusted CA")])
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     now = datetime.now(UTC)
     builder = (
@@ -53,7 +53,7 @@ def _certificate(key: ec.EllipticCurvePrivateKey, name: str, names: Sequence[str
         .add_extension(x509.BasicConstraints(ca=not names, path_length=None), critical=True)
     )
     if names:
-        builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(each) for each in names]), False)
+        builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(san) for san in names]), False)
     return builder.sign(_foreign_key(), hashes.SHA256())
 
 

@@ -1,7 +1,4 @@
-"""Faults of the cloud: networks, route tables, peerings, gateways and security groups of the lab's VPC routers.
-
-`faults` makes those of a lab that it is told; what a lab's cloud does not have, it does not break.
-"""
+"""Cloud network faults (NET-UNDR): VPCs, route tables, peerings, internet gateways and security groups."""
 
 from __future__ import annotations
 
@@ -13,6 +10,7 @@ from analysis.core.layer import Layer
 from analysis.facts import SecurityRule
 from lab.faults.expectations import DENIALS, OVERLAY_SEVERED, SEVERED
 from lab.faults.model import Command, Confirm, Control, Fault, Patch
+from lab.faults.steps.calico.topology import CALICO
 from lab.faults.steps.cloud import (
     LinkShut,
     RouteChanged,
@@ -30,9 +28,6 @@ from lab.faults.steps.node import kernel_routes
 from lab.faults.steps.objects import object_says
 from lab.network.cloud import ANYBODY, FORWARDED, SUBNET_BRIDGE, TCP, TRAFFIC, UDP
 from lab.topology import AZURE, CILIUM_PORT, INTERNET, LabRegion, LabTopology
-
-CALICO = "/apis/crd.projectcalico.org/v1"
-
 
 NEIGHBOURS_SEVERED = DENIALS | frozenset(
     {
@@ -57,12 +52,12 @@ NEIGHBOURS_SEVERED = DENIALS | frozenset(
         "NET-DNS-018",
     }
 )
-"""What is lost when pods of one cluster do not reach each other, its DNS servers among them."""
+"""Affected when pods of one cluster, including its DNS servers, cannot reach each other."""
 
 CUT_OFF = frozenset(
     {"NET-POD-009", "NET-UNDR-012", "NET-UNDR-014", "NET-MTU-009", "NET-DNS-012", "NET-DNS-015", "NET-DNS-017"}
 )
-"""What is lost with the way to the internet; whether a port is closed to it cannot be told then."""
+"""Affected without internet connectivity, which also makes exposure checks inconclusive."""
 
 SECOND_NETWORK = IPv4Network("10.77.0.0/16")
 _FORGOTTEN = IPv4Network("10.78.0.0/16")
@@ -70,7 +65,7 @@ _ETCD = 2379
 
 
 def faults(lab: LabTopology) -> tuple[Fault, ...]:
-    """What can go wrong with the cloud that this lab plays."""
+    """Return the faults that apply to the lab's cloud provider."""
     first, second, third = lab.regions[:3]
     return (
         _second_network(third),
@@ -86,14 +81,11 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
     )
 
 
-# --- networks, routes, gateways -----------------------------------------------------------------------------------
-
-
 def _second_network(region: LabRegion) -> Fault:
     subnet = f"{SECOND_NETWORK[257]}/24"
     return Fault(
         name="second-vpc",
-        summary=f"somebody has made a second network in {region.name}",
+        summary=f"{region.name} has an unplanned second VPC",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-001",
         steps=(
@@ -123,7 +115,7 @@ def _no_default_route(region: LabRegion) -> Fault:
 def _gateway_detached(region: LabRegion) -> Fault:
     return Fault(
         name="internet-gateway-detached",
-        summary=f"the internet gateway of {region.name} is not attached to its network any more",
+        summary=f"the internet gateway of {region.name} is detached from its VPC",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-002",
         steps=(LinkShut(region, INTERNET),),
@@ -135,7 +127,7 @@ def _gateway_detached(region: LabRegion) -> Fault:
 def _peering_not_accepted(region: LabRegion, other: LabRegion) -> Fault:
     return Fault(
         name="peering-not-accepted",
-        summary=f"{region.name} has not accepted the peering with {other.name}, and has no routes by it",
+        summary=f"{region.name} has not accepted the peering with {other.name} and has no routes through it",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-003",
         steps=(LinkShut(region, other.name),),
@@ -147,7 +139,7 @@ def _peering_not_accepted(region: LabRegion, other: LabRegion) -> Fault:
 def _wrong_peering(region: LabRegion, target: LabRegion, other: LabRegion) -> Fault:
     return Fault(
         name="wrong-peering-in-route-table",
-        summary=f"the route table of {region.name} sends what is for {target.name} to {other.name}",
+        summary=f"the route table of {region.name} sends traffic for {target.name} to {other.name}",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-004",
         steps=(RouteChanged(region, str(target.plan.network), other),),
@@ -167,27 +159,24 @@ def _dead_end(region: LabRegion) -> Fault:
     )
 
 
-def _blackhole(region: LabRegion, network: IPv4Network) -> Command:
-    route = ("blackhole", str(network))
+def _blackhole(region: LabRegion, cidr: IPv4Network) -> Command:
+    route = ("blackhole", str(cidr))
     return Command(router(region), ("ip", "route", "add", *route), ("ip", "route", "del", *route))
 
 
-def _leads(region: LabRegion, network: IPv4Network | None, where: Callable[[dict[str, Any]], bool]) -> Confirm:
-    """The first route of the route table to that network leads there."""
+def _leads(region: LabRegion, cidr: IPv4Network | None, predicate: Callable[[dict[str, Any]], bool]) -> Confirm:
+    """Confirm that the first VPC route for a CIDR satisfies a predicate."""
 
     def confirm(control: Control) -> bool:
-        routes = kernel_routes(control, router(region), str(network))
-        return bool(routes) and where(routes[0])
+        routes = kernel_routes(control, router(region), str(cidr))
+        return bool(routes) and predicate(routes[0])
 
     return confirm
 
 
 def _link_is_shut(region: LabRegion, device: str) -> Confirm:
-    shown = ["ip", "-br", "link", "show", device, "up"]
-    return lambda control: not control.run(router(region), shown).out.strip()
-
-
-# --- what only one cloud has --------------------------------------------------------------------------------------
+    argv = ["ip", "-br", "link", "show", device, "up"]
+    return lambda control: not control.run(router(region), argv).out.strip()
 
 
 def _rules_of_the_cloud(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRegion) -> Iterator[Fault]:
@@ -200,12 +189,12 @@ def _rules_of_the_cloud(lab: LabTopology, first: LabRegion, second: LabRegion, t
         yield _bare_in_the_subnet(first)
 
 
-def _peering_forbids(region: LabRegion, other: LabRegion, switch: str, follows: frozenset[str]) -> Fault:
-    words = {FORWARDED: "traffic that was only forwarded", TRAFFIC: "traffic"}[switch]
+def _peering_forbids(region: LabRegion, other: LabRegion, setting: str, follows: frozenset[str]) -> Fault:
+    traffic = {FORWARDED: "forwarded traffic", TRAFFIC: "traffic"}[setting]
     device = f'iifname "{other.name}"'
     return Fault(
-        name=f"peering-forbids-{'forwarded-' if switch == FORWARDED else ''}traffic",
-        summary=f"the peering of {region.name} with {other.name} does not let in {words} from there",
+        name=f"peering-forbids-{'forwarded-' if setting == FORWARDED else ''}traffic",
+        summary=f"the peering of {region.name} with {other.name} does not allow inbound {traffic}",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-005",
         steps=(
@@ -214,13 +203,13 @@ def _peering_forbids(region: LabRegion, other: LabRegion, switch: str, follows: 
                 "ip",
                 "peerings",
                 lambda text: "".join(
-                    line for line in text.splitlines(keepends=True) if device not in line or not _is(line, switch)
+                    line for line in text.splitlines(keepends=True) if device not in line or not _is(line, setting)
                 ),
             ),
         ),
         confirm=lambda control: (
             not any(
-                device in line and _is(line, switch) for line in listed(control, region, "ip", "peerings").splitlines()
+                device in line and _is(line, setting) for line in listed(control, region, "ip", "peerings").splitlines()
             )
         ),
         follows=follows,
@@ -231,7 +220,7 @@ def _bare_in_the_subnet(region: LabRegion) -> Fault:
     pool = f"{CALICO}/ippools/default-ipv4-ippool"
     return Fault(
         name="unencapsulated-with-source-dest-check",
-        summary=f"pods of {region.name} send each other bare packets, and the cloud checks addresses of instances",
+        summary=f"pod traffic within {region.name} is unencapsulated while the source/destination check is on",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-016",
         steps=(Patch(region.name, pool, {"spec": {"vxlanMode": "CrossSubnet"}}),),
@@ -244,7 +233,7 @@ def _one_rule_more(lab: LabTopology, region: LabRegion) -> Fault:
     rule = SecurityRule("NsgRuleDebug", True, TCP, lab.plan.underlay.operators, ports=(8080, 8080), priority=350)
     return Fault(
         name="unplanned-rule",
-        summary=f"the network security group of {region.name} has one more rule, left from a search for an error",
+        summary=f"the network security group of {region.name} has a leftover debugging rule",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-013",
         steps=(group_changed(lab, region, with_rule(rule)),),
@@ -255,7 +244,7 @@ def _one_rule_more(lab: LabTopology, region: LabRegion) -> Fault:
 def _one_rule_less(lab: LabTopology, region: LabRegion) -> Fault:
     return Fault(
         name="planned-rule-missing",
-        summary=f"the network security group of {region.name} does not open the Kubernetes API to the operator",
+        summary=f"the network security group of {region.name} does not open the Kubernetes API to administrators",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-013",
         steps=(group_changed(lab, region, without_rule("NsgRulek8sAPI")),),
@@ -264,14 +253,11 @@ def _one_rule_less(lab: LabTopology, region: LabRegion) -> Fault:
     )
 
 
-# --- security groups ----------------------------------------------------------------------------------------------
-
-
 def _store_open_to_the_world(lab: LabTopology, region: LabRegion) -> Fault:
     rule = SecurityRule("etcd-debug", True, TCP, (ANYBODY,), ports=(_ETCD, _ETCD), priority=_priority(lab, 360))
     return Fault(
         name="etcd-open-to-the-world",
-        summary=f"the security group of {region.name} opens etcd to everybody",
+        summary=f"the security group of {region.name} opens etcd to any source",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-014",
         steps=(group_changed(lab, region, with_rule(rule)),),
@@ -284,7 +270,7 @@ def _ssh_open_to_the_world(lab: LabTopology, region: LabRegion) -> Fault:
     name = "NsgRuleSSH" if lab.cloud == AZURE else "ssh"
     return Fault(
         name="ssh-open-to-the-world",
-        summary=f"the security group of {region.name} opens SSH to everybody",
+        summary=f"the security group of {region.name} opens SSH to any source",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-015",
         steps=(group_changed(lab, region, from_sources(name, "")),),
@@ -294,23 +280,23 @@ def _ssh_open_to_the_world(lab: LabTopology, region: LabRegion) -> Fault:
 
 
 def _tunnel_not_let_in(lab: LabTopology, region: LabRegion, source: LabRegion) -> Fault:
-    """For want of a source on AWS, because of one more rule on Azure."""
+    """Remove a source from the allow rule on AWS; add a deny rule on Azure."""
     if lab.cloud == AZURE:
         rule = SecurityRule(
             "DenyUdp", False, UDP, (source.plan.node_cidr,), ports=(CILIUM_PORT, CILIUM_PORT), priority=400
         )
-        change, sign = with_rule(rule), group_says(lab, region, rule.name)
+        change, confirm = with_rule(rule), group_says(lab, region, rule.name)
     else:
-        let_in = ", ".join(str(each.plan.node_cidr) for each in lab.regions if each != source)
-        change = from_sources("vxlan", f"{{ {let_in} }}")
-        sign = group_says(lab, region, rf'{source.plan.node_cidr}.*"vxlan"', says=False)
+        allowed = ", ".join(str(other.plan.node_cidr) for other in lab.regions if other != source)
+        change = from_sources("vxlan", f"{{ {allowed} }}")
+        confirm = group_says(lab, region, rf'{source.plan.node_cidr}.*"vxlan"', says=False)
     return Fault(
         name="security-group-blocks-tunnel",
-        summary=f"the security group of {region.name} does not let in the tunnels of {source.name}",
+        summary=f"the security group of {region.name} blocks tunnel traffic from {source.name}",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-010",
         steps=(group_changed(lab, region, change),),
-        confirm=sign,
+        confirm=confirm,
         follows=OVERLAY_SEVERED,
     )
 

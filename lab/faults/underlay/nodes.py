@@ -1,7 +1,4 @@
-"""Faults of the underlay as nodes and the outside meet them: cut pairs, filtered ports, settings, sizes.
-
-`faults` makes those of a lab that it is told. What the cloud itself has wrong is in `cloud`.
-"""
+"""Node-level underlay faults (NET-UNDR): node-to-node paths, filtered ports, sysctls, capacity and clock offset."""
 
 from __future__ import annotations
 
@@ -35,7 +32,7 @@ $program" "$@"
 
 
 def faults(lab: LabTopology) -> tuple[Fault, ...]:
-    """What can go wrong between the nodes of this lab, and on them."""
+    """Return the faults on and between a lab's nodes."""
     first, second, third = lab.regions[:3]
     return (
         _node_pair_cut(first, second),
@@ -53,16 +50,18 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
 
 
 def _cut(region: LabRegion, a: LabNode, b: LabNode) -> Filter:
-    """All packets between two nodes, lost in a region's router, whose own rules are tables of their own."""
-    ways = "; ".join(f"ip saddr {start.address} ip daddr {end.address} counter drop" for start, end in ((a, b), (b, a)))
-    return Filter(router(region), f"  chain forward {{ type filter hook forward priority -10; {ways}; }}")
+    """Drop all packets between two nodes on a VPC router, in a table separate from the cloud's rules."""
+    rules = "; ".join(
+        f"ip saddr {source.address} ip daddr {target.address} counter drop" for source, target in ((a, b), (b, a))
+    )
+    return Filter(router(region), f"  chain forward {{ type filter hook forward priority -10; {rules}; }}")
 
 
 def _node_pair_cut(region: LabRegion, other: LabRegion) -> Fault:
     a, b = region.nodes[1], other.nodes[1]
     return Fault(
         name="node-pair-cut-on-the-underlay",
-        summary=f"something in the network of {region.name} drops what {a.name} and {b.name} send each other",
+        summary=f"the VPC of {region.name} drops all traffic between {a.name} and {b.name}",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-006",
         steps=(_cut(region, a, b),),
@@ -72,37 +71,37 @@ def _node_pair_cut(region: LabRegion, other: LabRegion) -> Fault:
 
 
 def _public_hop(region: LabRegion, other: LabRegion) -> Fault:
-    """The other region's router answers under a public address: the two are joined over the internet."""
-    there, network = router(other), str(region.plan.network)
-    source = ("sh", "-ec")
+    """Simulate a path over the internet by making the remote router respond from a public address."""
+    location, vpc_cidr = router(other), str(region.plan.network)
+    shell = ("sh", "-ec")
     return Fault(
         name="peering-over-the-internet",
-        summary=f"{region.name} and {other.name} are joined by a tunnel over the internet: a public hop is on the way",
+        summary=f"the path from {region.name} to {other.name} has a public hop",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-007",
         steps=(
             Command(
-                there,
+                location,
                 (
-                    *source,
+                    *shell,
                     f"ip address add {_PUBLIC_HOP}/32 dev lo; "
-                    f"ip route replace $(ip -4 route show exact {network}) src {_PUBLIC_HOP}",
+                    f"ip route replace $(ip -4 route show exact {vpc_cidr}) src {_PUBLIC_HOP}",
                 ),
                 (
-                    *source,
-                    f"ip route replace $(ip -4 route show exact {network} | sed 's/ src [0-9.]*//'); "
+                    *shell,
+                    f"ip route replace $(ip -4 route show exact {vpc_cidr} | sed 's/ src [0-9.]*//'); "
                     f"ip address del {_PUBLIC_HOP}/32 dev lo",
                 ),
             ),
         ),
-        confirm=lambda control: str(_PUBLIC_HOP) in control.run(there, ["ip", "-4", "route", "show"]).out,
+        confirm=lambda control: str(_PUBLIC_HOP) in control.run(location, ["ip", "-4", "route", "show"]).out,
     )
 
 
 def _way_round(a: LabRegion, b: LabRegion, via: LabRegion) -> Fault:
-    """Each of two regions has a second, more specific way to the other's nodes: through a third."""
+    """Add more specific routes between two regions' node subnets through a third region."""
 
-    def detour(region: LabRegion, other: LabRegion) -> Command:
+    def transit_route(region: LabRegion, other: LabRegion) -> Command:
         subnet = other.plan.node_cidr
         next_hop = f"$(ip -4 route show exact {via.plan.network} | sed 's/^[^ ]* //')"
         return Command(
@@ -111,22 +110,26 @@ def _way_round(a: LabRegion, b: LabRegion, via: LabRegion) -> Fault:
             ("ip", "route", "del", str(subnet)),
         )
 
-    def leads_round(control: Control) -> bool:
+    def uses_transit(control: Control) -> bool:
         return via.name in control.run(router(a), ["ip", "-4", "route", "show", "exact", str(b.plan.node_cidr)]).out
 
     return Fault(
         name="transit-bypasses-peering",
-        summary=f"{a.name} and {b.name} reach each other through an appliance in {via.name}, peering or no peering",
+        summary=f"traffic between {a.name} and {b.name} bypasses their peering through an appliance in {via.name}",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-008",
-        steps=(RulesChanged(via, "ip", "peerings", without_rule(NOT_TRANSITIVE)), detour(a, b), detour(b, a)),
-        confirm=leads_round,
+        steps=(
+            RulesChanged(via, "ip", "peerings", without_rule(NOT_TRANSITIVE)),
+            transit_route(a, b),
+            transit_route(b, a),
+        ),
+        confirm=uses_transit,
         follows=frozenset({"NET-UNDR-004"}),
     )
 
 
 def _bgp_closed(lab: LabTopology, region: LabRegion) -> Iterator[Fault]:
-    """Sessions that are up stay up: a security group lets in what belongs to a connection."""
+    """Block new BGP connections on AWS. Security groups are stateful, so established sessions persist."""
     if lab.cloud != AWS:
         return
     yield Fault(
@@ -141,16 +144,16 @@ def _bgp_closed(lab: LabTopology, region: LabRegion) -> Iterator[Fault]:
 
 
 def _mesh_port_filtered(lab: LabTopology, region: LabRegion, other: LabRegion) -> Fault:
-    """Only new connections: those that stand carry on, and so does the mesh."""
+    """Drop only SYNs, so that the mesh keeps working over established connections."""
     node = region.nodes[0]
     port = API_SERVER_PORT if lab.cloud == AWS else region.store_port
     match = f"ip saddr {other.plan.node_cidr} tcp dport {port} tcp flags & (syn | ack) == syn"
     return Fault(
         name="mesh-port-filtered",
-        summary=f"{node.name} lets no node of {other.name} connect to the mesh's control plane any more",
+        summary=f"{node.name} drops new connections from {other.name} to the mesh control plane",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-011",
-        # Before a node port is translated to that of a pod.
+        # Match before the NodePort's DNAT.
         steps=(_dropped_on_arrival(node, match),),
         confirm=table_is_loaded(place(node)),
         follows=frozenset({"MESH-CP-004", "MESH-CP-006", "MESH-CP-009", "MESH-CP-012", "MESH-CP-018"}),
@@ -160,12 +163,12 @@ def _mesh_port_filtered(lab: LabTopology, region: LabRegion, other: LabRegion) -
 def _ssh_closed(node: LabNode) -> Fault:
     return Fault(
         name="admin-ssh-blocked",
-        summary=f"{node.name} keeps the operator's SSH out",
+        summary=f"{node.name} drops SSH from the administrator's address",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-012",
         steps=(_dropped_on_arrival(node, f"ip saddr {OPERATOR} tcp dport {_SSH}"),),
         confirm=table_is_loaded(place(node)),
-        # Who does not get in himself cannot tell whether others are kept out.
+        # This connection is the positive control of the exposure checks.
         follows=frozenset({"NET-UNDR-014", "NET-MTU-009", "NET-DNS-017"}),
     )
 
@@ -173,7 +176,7 @@ def _ssh_closed(node: LabNode) -> Fault:
 def _kubelet_filtered(node: LabNode) -> Fault:
     return Fault(
         name="kubelet-port-filtered",
-        summary=f"{node.name} lets nobody connect to its kubelet",
+        summary=f"{node.name} drops all traffic to its kubelet",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-018",
         steps=(_dropped_on_arrival(node, f"tcp dport {_KUBELET}"),),
@@ -185,7 +188,7 @@ def _no_forwarding_after_a_reboot(node: LabNode) -> Fault:
     file = f"/{SYSCTL_FILE}"
     return Fault(
         name="no-forwarding-after-a-reboot",
-        summary=f"no file makes {node.name} forward packets after a reboot",
+        summary=f"net.ipv4.ip_forward is not persistent on {node.name}",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-017",
         steps=(
@@ -203,7 +206,7 @@ def _small_node(node: LabNode) -> Fault:
     path = f"/api/v1/nodes/{node.name}/status"
     return Fault(
         name="node-too-small-for-the-database",
-        summary=f"{node.name} is a machine of a smaller kind than the others",
+        summary=f"{node.name} has only {_TOO_SMALL} of allocatable CPU",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-019",
         steps=(Patch(node.region, path, {"status": {"allocatable": {"cpu": _TOO_SMALL}}}),),
@@ -212,7 +215,7 @@ def _small_node(node: LabNode) -> Fault:
 
 
 def _wrong_time(node: LabNode) -> Fault:
-    """All processes of a lab share the machine's clock; the node's Python, which its pods run, tells another time."""
+    """Offset `time.time` with a wrapper for the node's Python: the lab shares the host's clock and cannot set it."""
     folder = host_tree(node.name) / "usr/local/bin"
     program = folder / "python3"
     script = _PYTHON_OF_ANOTHER_TIME.format(python=python_interpreter(), seconds=_SECONDS_AHEAD)
@@ -233,27 +236,26 @@ def _wrong_time(node: LabNode) -> Fault:
 
 
 def _tells_another_time(node: LabNode, program: str) -> Confirm:
-    asking = ("-I", "-S", "-c", "import time; print(time.time())")
+    args = ("-I", "-S", "-c", "import time; print(time.time())")
 
     def confirm(control: Control) -> bool:
-        told = float(control.run(place(node), [program, *asking]).out)
-        return told - float(control.run(place(node), ["date", "+%s.%N"]).out) > _SECONDS_AHEAD / 2
+        node_time = float(control.run(place(node), [program, *args]).out)
+        return node_time - float(control.run(place(node), ["date", "+%s.%N"]).out) > _SECONDS_AHEAD / 2
 
     return confirm
 
 
 def _dropped_on_arrival(node: LabNode, match: str) -> Filter:
     return Filter(
-        place(node), f"  chain arrivals {{ type filter hook prerouting priority -300; {match} counter drop; }}"
+        place(node), f"  chain prerouting {{ type filter hook prerouting priority -300; {match} counter drop; }}"
     )
 
 
 def _tunnel_filtered(a: LabNode, b: LabNode, port: int) -> Fault:
-    """A filter on the way that knows two nodes and a port."""
     region = a.region
     return Fault(
         name="tunnel-filtered-between-two-nodes",
-        summary=f"a filter on the way drops the tunnel from {a.name} to {b.name}, and nothing else",
+        summary=f"the VPC drops only the tunnel traffic from {a.name} to {b.name}",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-010",
         steps=(

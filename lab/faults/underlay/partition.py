@@ -1,4 +1,4 @@
-"""A partition: one region that no packet of the others reaches any more."""
+"""A network partition fault (NET-UNDR-003): one region loses all its peerings."""
 
 from __future__ import annotations
 
@@ -27,20 +27,20 @@ CONTROL_PLANE_GONE = frozenset(
         "MESH-CP-018",
     }
 )
-"""What a region does not know of the others, or cannot prove to them, once sessions with it have ended."""
+"""Affected once the control plane sessions with a region have expired."""
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
-    """All peerings of the last region down: both others go on without it, and it without them."""
-    lost, others = lab.regions[-1], lab.regions[:-1]
+    """Yield the fault that partitions the last region from the others."""
+    isolated, others = lab.regions[-1], lab.regions[:-1]
     yield Fault(
         name="region-partitioned",
-        summary=f"every peering of {lost.name} is down",
+        summary=f"every peering of {isolated.name} is down",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-003",
-        steps=tuple(LinkShut(lost, other.name) for other in others),
+        steps=tuple(LinkShut(isolated, other.name) for other in others),
         confirm=lambda control: all(
-            not control.run(router(lost), ["ip", "-br", "link", "show", other.name, "up"]).out.strip()
+            not control.run(router(isolated), ["ip", "-br", "link", "show", other.name, "up"]).out.strip()
             for other in others
         ),
         follows=SEVERED | CONTROL_PLANE_GONE | {"NET-UNDR-004", "NET-DNS-015"},

@@ -1,6 +1,6 @@
-"""Faults of security groups that keep out what nodes need: for want of a rule on AWS, because of one more on Azure.
+"""Security group faults that block required traffic: a missing allow rule on AWS, an added deny rule on Azure.
 
-Nothing that stands breaks by them: security groups let in what belongs to a connection. It is the next one that fails.
+Security groups are stateful, so only new connections fail.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ _PRIORITY = 400
 
 @dataclass(frozen=True)
 class _KeptOut:
-    """Something that a region's security group does not let in.
+    """Traffic that a region's security group blocks.
 
     Attributes:
-        missing: the rule for it, which AWS's group has lost, or which has lost all its sources but these.
-        sources: what they are, in `nft`'s words; none where the rule is gone.
-        protocol, ports, icmp: what the rule that Azure's group has gained denies.
+        aws_rule: name of the allow rule to remove or restrict on AWS.
+        sources: the rule's remaining sources in nftables syntax; "" removes the rule.
+        protocol, ports, icmp: the match of the deny rule on Azure.
     """
 
     name: str
@@ -41,22 +41,21 @@ class _KeptOut:
 
 
 def faults(lab: LabTopology) -> tuple[Fault, ...]:
-    """What the security groups of this lab's nodes may keep out."""
+    """Return one fault for each kind of required traffic."""
     first, second, third = lab.regions[:3]
-    store = second.store_port if lab.cloud == AZURE else API_SERVER_PORT
+    mesh_port = second.store_port if lab.cloud == AZURE else API_SERVER_PORT
     return (
         _kept_out(
             lab,
             third,
             _KeptOut(
                 "security-group-blocks-ping",
-                "pings",
+                "ICMP echo requests",
                 "NET-UNDR-006",
                 "ping",
                 protocol=ICMP,
                 icmp=(8, None),
-                # Paths are traced by pings, and pairs that a peering's loss must not touch are tried by them.
-                # Cilium's health probe needs them too.
+                # Path tracing, the peering independence check and cilium-health all use ping.
                 follows=frozenset({"NET-UNDR-007", "NET-UNDR-008", "MESH-CP-015"}),
             ),
         ),
@@ -65,13 +64,13 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
             second,
             _KeptOut(
                 "security-group-blocks-control-plane",
-                "what other clusters ask its mesh control plane",
+                "remote clusters from its mesh control plane",
                 "NET-UNDR-011",
                 "kubernetes-api",
                 protocol=TCP,
                 sources=f"{{ {second.plan.node_cidr}, {OPERATOR} }}",
-                ports=(store, store),
-                # Who asks the stores from the nodes of other regions does not get in either.
+                ports=(mesh_port, mesh_port),
+                # The suite's own queries from remote nodes are blocked too.
                 follows=frozenset(
                     {
                         "MESH-CP-003",
@@ -90,7 +89,7 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
             first,
             _KeptOut(
                 "security-group-blocks-kubelet",
-                "what its own control plane asks its kubelets",
+                "the kubelet port",
                 "NET-UNDR-018",
                 "kubelet",
                 protocol=TCP,
@@ -102,7 +101,7 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
             third,
             _KeptOut(
                 "security-group-blocks-pmtud",
-                "the word that a packet is too large",
+                "ICMP Fragmentation Needed",
                 "NET-MTU-002",
                 "path-mtu",
                 protocol=ICMP,
@@ -112,22 +111,24 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
     )
 
 
-def _kept_out(lab: LabTopology, region: LabRegion, lost: _KeptOut) -> Fault:
+def _kept_out(lab: LabTopology, region: LabRegion, traffic: _KeptOut) -> Fault:
     if lab.cloud == AZURE:
-        networks = tuple(each.plan.network for each in lab.regions if each.plan.network)
-        rule = SecurityRule(f"Deny-{lost.missing}", False, lost.protocol, networks, lost.ports, lost.icmp, _PRIORITY)
-        change, sign = with_rule(rule), group_says(lab, region, rule.name)
-    elif lost.sources:
-        change = from_sources(lost.missing, lost.sources)
-        sign = group_says(lab, region, rf'{re.escape(lost.sources)} .*"{lost.missing}"')
+        vpc_cidrs = tuple(other.plan.network for other in lab.regions if other.plan.network)
+        rule = SecurityRule(
+            f"Deny-{traffic.missing}", False, traffic.protocol, vpc_cidrs, traffic.ports, traffic.icmp, _PRIORITY
+        )
+        change, confirm = with_rule(rule), group_says(lab, region, rule.name)
+    elif traffic.sources:
+        change = from_sources(traffic.missing, traffic.sources)
+        confirm = group_says(lab, region, rf'{re.escape(traffic.sources)} .*"{traffic.missing}"')
     else:
-        change, sign = without_rule(lost.missing), group_says(lab, region, f'"{lost.missing}"', says=False)
+        change, confirm = without_rule(traffic.missing), group_says(lab, region, f'"{traffic.missing}"', says=False)
     return Fault(
-        name=lost.name,
-        summary=f"the security group of {region.name} does not let in {lost.what}",
+        name=traffic.name,
+        summary=f"the security group of {region.name} blocks {traffic.what}",
         layer=Layer.UNDERLAY,
-        requirement=lost.requirement,
+        requirement=traffic.requirement,
         steps=(group_changed(lab, region, change),),
-        confirm=sign,
-        follows=lost.follows,
+        confirm=confirm,
+        follows=traffic.follows,
     )

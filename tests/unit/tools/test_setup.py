@@ -1,4 +1,4 @@
-"""Set-up installs what changed and nothing else."""
+"""Tests for tools/setup.sh and the dependency locks."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ echo "$@" >>"$(dirname "$0")/../../calls"
 
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:
-    """A checkout whose virtual environment has a Python that only notes what it is asked to do."""
+    """A checkout whose virtual environment has a fake Python that logs its arguments."""
     (tmp_path / "tools").mkdir()
     shutil.copy(ROOT / "tools" / "setup.sh", tmp_path / "tools")
     (tmp_path / "requirements.txt").write_text("a==1\n")
@@ -37,46 +37,46 @@ def checkout(tmp_path: Path) -> Path:
 
 
 def set_up(checkout: Path, *arguments: str) -> tuple[int, list[str]]:
-    """Run set-up; its exit code and what it had pip do."""
+    """Run setup.sh and return its exit code and pip invocations."""
     calls = checkout / "calls"
     calls.unlink(missing_ok=True)
-    # All system tools are there, whatever this machine has, so that nothing is installed on it.
+    # Stub the system tools, so that the test installs nothing on the host.
     tools = checkout / "bin"
     tools.mkdir(exist_ok=True)
     for name in ("ip", "nft", "bird", "birdc", "ping", "dnsmasq", "pdns_recursor", "unshare", "nsenter", "setpriv"):
         (tools / name).touch(mode=0o755)
-    for name in ("mmdebstrap", "ssh"):
+    for name in ("mmdebstrap", "ssh", "etcd", "etcdctl", "postgres"):
         (tools / name).touch(mode=0o755)
-    done = subprocess.run(
+    result = subprocess.run(
         [checkout / "tools" / "setup.sh", *arguments],
         env=os.environ | {"PATH": f"{tools}:{os.environ['PATH']}"},
         stdin=subprocess.DEVNULL,
         capture_output=True,
         check=False,
     )
-    return done.returncode, calls.read_text().splitlines() if calls.exists() else []
+    return result.returncode, calls.read_text().splitlines() if calls.exists() else []
 
 
-def test_a_second_run_installs_nothing(checkout: Path) -> None:
+def test_second_run_installs_nothing(checkout: Path) -> None:
     code, calls = set_up(checkout, "--dev")
     assert code == 0
     assert [call.rpartition(" ")[2] for call in calls] == ["requirements.txt", "requirements-dev.txt"]
     assert set_up(checkout, "--dev") == (0, [])
 
 
-def test_verifying_needs_no_development_tools(checkout: Path) -> None:
+def test_default_omits_development_tools(checkout: Path) -> None:
     _, calls = set_up(checkout)
     assert [call.rpartition(" ")[2] for call in calls] == ["requirements.txt"]
 
 
-def test_a_changed_pin_is_installed(checkout: Path) -> None:
+def test_installs_changed_pin(checkout: Path) -> None:
     set_up(checkout, "--dev")
     (checkout / "requirements-dev.txt").write_text("b==2\n")
     _, calls = set_up(checkout, "--dev")
     assert [call.rpartition(" ")[2] for call in calls] == ["requirements-dev.txt"]
 
 
-def test_an_installation_that_failed_is_tried_again(checkout: Path) -> None:
+def test_retries_failed_installation(checkout: Path) -> None:
     (checkout / "offline").touch()
     code, calls = set_up(checkout)
     assert (code != 0, len(calls)) == (True, 1)
@@ -104,7 +104,7 @@ def test_only_a_lab_installs_system_packages(checkout: Path, environment: str, c
 
 
 @pytest.mark.parametrize(("lock", "omitted"), [("requirements.txt", {"dev", "docs"}), ("requirements-dev.txt", set())])
-def test_the_lock_satisfies_pyproject(lock: str, omitted: set[str]) -> None:
+def test_lock_satisfies_pyproject(lock: str, omitted: set[str]) -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     extras = [each for name, group in project["optional-dependencies"].items() if name not in omitted for each in group]
     text = (ROOT / lock).read_text()

@@ -22,7 +22,7 @@ def check(facts, require):
 
 
 @pytest.mark.parametrize(("swallows", "flips"), [(False, 0), (True, 5)])
-def test_an_observer_that_swallows_errors_is_found(monkeypatch, swallows, flips):
+def test_detects_swallowed_errors(monkeypatch, swallows, flips):
     cluster = object.__new__(Cluster)
     cluster.region, cluster.retries, cluster._attempts = "east", 0, 3
 
@@ -50,7 +50,7 @@ def judged(outcome, examined=2):
 
 
 @pytest.mark.parametrize("before", [Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE])
-def test_a_verdict_may_only_become_inconclusive(before):
+def test_verdict_may_only_become_inconclusive(before):
     allowed = {after for after in Outcome if not is_flip(judged(before), judged(after), "timeout")}
     assert allowed == {before, Outcome.INCONCLUSIVE}
 
@@ -62,5 +62,5 @@ def test_met_over_fewer_objects_is_a_flip():
 def test_one_command_of_a_batch_fails():
     response = Completed(0, b"\x1ea\none\n\x1e=0 \n\x1eb\ntwo\n\x1e=0 \n", b"")
     failed = failures_of("exec", "query a x\nquery b y\n")["a-fails"](response)
-    answers = read_answers(failed.stdout.decode())
-    assert [(each.exit_code, each.text) for each in answers.values()] == [(1, ""), (0, "two")]
+    outputs = read_answers(failed.stdout.decode())
+    assert [(each.exit_code, each.text) for each in outputs.values()] == [(1, ""), (0, "two")]

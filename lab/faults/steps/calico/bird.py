@@ -1,4 +1,4 @@
-"""A node's BIRD, as faults change it and look at it."""
+"""Fault steps that reconfigure or suspend BIRD on a node, and conditions on its BGP sessions."""
 
 from __future__ import annotations
 
@@ -12,42 +12,41 @@ from lab.topology import LabNode
 BIRDCL = ("birdcl", "-s", BIRD_SOCKET)
 
 
-def birdcl(control: Control, node: LabNode, *words: str, check: bool = True) -> str:
-    """What the node's BIRD answers to a command."""
-    return control.run(place(node), [*BIRDCL, *words], check=check).out
+def birdcl(control: Control, node: LabNode, *args: str, check: bool = True) -> str:
+    """Run a `birdcl` command on a node and return its output."""
+    return control.run(place(node), [*BIRDCL, *args], check=check).out
 
 
 def protocol(peer: LabNode) -> str:
-    """The name that Calico gives the session to that node."""
+    """Return Calico's BIRD protocol name for the session to a peer."""
     return f"Node_{str(peer.address).replace('.', '_')}"
 
 
 @dataclass(frozen=True)
 class Birdcl:
-    """Give a node's BIRD one command to break and another to mend."""
+    """Run one `birdcl` command to inject a fault and another to revert it."""
 
     node: LabNode
     breaking: tuple[str, ...]
     mending: tuple[str, ...]
 
     def apply(self, control: Control) -> None:
-        """Give the breaking command."""
+        """Run `inject`."""
         birdcl(control, self.node, *self.breaking)
 
-    def heal(self, control: Control, memory: None) -> None:
-        """Give the mending one."""
+    def heal(self, control: Control, saved: None) -> None:
+        """Run `revert`, ignoring its exit code."""
         birdcl(control, self.node, *self.mending, check=False)
 
 
 @dataclass(frozen=True)
 class BirdConfig:
-    """Change a node's bird.cfg by hand, as a colleague in a hurry would.
+    """Edit a node's bird.cfg directly.
 
     Attributes:
-        node: whose.
-        append: lines added at the end.
-        replace: (old, new) texts; every occurrence of each old one is replaced, and there must be one.
-        loaded: BIRD is told to read it; else it does so when it is started anew, and nobody notices until then.
+        append: lines to add at the end.
+        replace: (old, new) substitutions. Each old text must occur at least once.
+        loaded: whether to reconfigure BIRD now. Otherwise the edit takes effect at its next start.
     """
 
     node: LabNode
@@ -56,7 +55,7 @@ class BirdConfig:
     loaded: bool = True
 
     def apply(self, control: Control) -> str:
-        """Write the changed file, and load it if that is meant."""
+        """Edit the file and return its previous content."""
         before = control.run(place(self.node), ["cat", BIRD_CONFIG]).out
         text = before
         for old, new in self.replace:
@@ -68,58 +67,58 @@ class BirdConfig:
             self._load(control)
         return before
 
-    def heal(self, control: Control, memory: str) -> None:
-        """Put the old file back and load it."""
-        self._write(control, memory)
+    def heal(self, control: Control, saved: str) -> None:
+        """Restore the file and reconfigure BIRD."""
+        self._write(control, saved)
         self._load(control)
 
     def _write(self, control: Control, text: str) -> None:
         control.run(place(self.node), ["tee", BIRD_CONFIG], text=text)
 
     def _load(self, control: Control) -> None:
-        answer = birdcl(control, self.node, "configure")
-        if "Reconfigur" not in answer:
-            raise FaultError(f"{place(self.node)}: BIRD did not take the changed configuration: {answer}")
+        output = birdcl(control, self.node, "configure")
+        if "Reconfigur" not in output:
+            raise FaultError(f"{place(self.node)}: BIRD rejected the configuration: {output}")
 
 
 def refusal(prefix: object) -> str:
-    """The line of a filter that refuses a prefix."""
+    """Return the filter statement that rejects a prefix."""
     return f"if net = {prefix} then reject;"
 
 
 def will_refuse(node: LabNode, prefix: object) -> Confirm:
-    """A BIRD that is started now reads that it is to refuse the prefix; the one that runs has it in the kernel."""
+    """Confirm that bird.cfg is valid and rejects a prefix that is still in the FIB."""
 
     def confirm(control: Control) -> bool:
         is_valid = control.run(place(node), ["bird", "-p", "-c", BIRD_CONFIG], check=False).code == 0
-        refuses = refusal(prefix) in control.run(place(node), ["cat", BIRD_CONFIG]).out
-        return is_valid and refuses and route_is_there(node, prefix)(control)
+        rejects = refusal(prefix) in control.run(place(node), ["cat", BIRD_CONFIG]).out
+        return is_valid and rejects and route_is_there(node, prefix)(control)
 
     return confirm
 
 
 @dataclass(frozen=True)
 class Signal:
-    """Stop a node's BIRD in its tracks and let it go on: it lives and says nothing."""
+    """Suspend BIRD on a node without closing its connections."""
 
     node: LabNode
 
     def apply(self, control: Control) -> None:
-        """SIGSTOP."""
+        """Send SIGSTOP."""
         self._send(control, "STOP")
 
-    def heal(self, control: Control, memory: None) -> None:
-        """SIGCONT."""
+    def heal(self, control: Control, saved: None) -> None:
+        """Send SIGCONT."""
         self._send(control, "CONT")
 
     def _send(self, control: Control, name: str) -> None:
-        # The daemon's pid is not known from outside: the processes in the node's namespace called bird are it.
+        # The PID is unknown here, so find the process by name in the node's network namespace.
         script = f'for pid in $(ip netns pids {self.node.netns}); do [ "$(cat /proc/$pid/comm)" = bird ] && '
         control.run(place(self.node), ["sh", "-c", script + f"kill -{name} $pid; done; true"])
 
 
 def session_is(node: LabNode, name: str, *, up: bool) -> Confirm:
-    """The session of that name is, or is not, Established, by BIRD's own word."""
+    """Confirm that a BGP session exists and is, or is not, Established."""
 
     def confirm(control: Control) -> bool:
         rows = [line for line in birdcl(control, node, "show", "protocols").splitlines() if line.startswith(f"{name} ")]
@@ -129,5 +128,5 @@ def session_is(node: LabNode, name: str, *, up: bool) -> Confirm:
 
 
 def session_is_absent(node: LabNode, name: str) -> Confirm:
-    """BIRD has no protocol of that name."""
+    """Confirm that BIRD has no protocol of this name."""
     return lambda control: f"{name} " not in birdcl(control, node, "show", "protocols")

@@ -1,4 +1,4 @@
-"""Changes of the policy objects of a Calico lab that its faults are made of."""
+"""Fault steps that edit Calico policies and network sets."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from lab.topology import LabRegion
 
 POLICIES = f"{CALICO}/globalnetworkpolicies"
 POLICY = f"{POLICIES}/{NAME}"
-"""The region's own policy."""
+"""The database isolation policy."""
 
 _SETS = f"{CALICO}/globalnetworksets"
 DATABASE = 'app == "cockroachdb"'
@@ -27,22 +27,22 @@ Rules = list[dict[str, Any]]
 
 
 def edited(region: LabRegion, **changes: Callable[[Rules], Rules]) -> Edited:
-    """The region's policy with other rules: by direction, what becomes of them."""
+    """Return a step that edits the policy's rules. The keywords are `ingress` and `egress`."""
 
     def change(policy: dict[str, Any]) -> dict[str, Any]:
-        copy = json.loads(json.dumps(policy["spec"]))
-        return {"spec": {direction: edit(copy[direction]) for direction, edit in changes.items()}}
+        spec = json.loads(json.dumps(policy["spec"]))
+        return {"spec": {direction: edit(spec[direction]) for direction, edit in changes.items()}}
 
     return Edited(region.name, POLICY, change)
 
 
 def selecting(old: str, new: str) -> Callable[[Rules], Rules]:
-    """Every selector with that text in it has another in its place."""
+    """Return an edit that replaces a substring in every selector."""
 
     def edit(rules: Rules) -> Rules:
-        for side in _sides(rules):
-            if old in side.get("selector", ""):
-                side["selector"] = side["selector"].replace(old, new)
+        for entity in _sides(rules):
+            if old in entity.get("selector", ""):
+                entity["selector"] = entity["selector"].replace(old, new)
         return rules
 
     return edit
@@ -53,22 +53,22 @@ def _sides(rules: Rules) -> Iterator[dict[str, Any]]:
         yield from (rule[name] for name in ("source", "destination") if name in rule)
 
 
-def with_rules(*more: dict[str, Any]) -> Callable[[Rules], Rules]:
-    """These rules come after all others."""
-    return lambda rules: [*rules, *more]
+def with_rules(*extra: dict[str, Any]) -> Callable[[Rules], Rules]:
+    """Return an edit that appends rules."""
+    return lambda rules: [*rules, *extra]
 
 
 def without_dns(protocol: str) -> Callable[[Rules], Rules]:
-    """Nothing about DNS over that protocol is allowed any more."""
+    """Return an edit that removes the DNS rule for "TCP" or "UDP"."""
 
-    def is_it(rule: dict[str, Any]) -> bool:
+    def is_dns_rule(rule: dict[str, Any]) -> bool:
         return bool(rule["protocol"] == protocol and rule["destination"].get("ports") == [53])
 
-    return lambda rules: [rule for rule in rules if not is_it(rule)]
+    return lambda rules: [rule for rule in rules if not is_dns_rule(rule)]
 
 
 def another(name: str, **spec: Any) -> dict[str, Any]:
-    """A policy beside the region's own."""
+    """Return a GlobalNetworkPolicy manifest."""
     return {
         "apiVersion": "crd.projectcalico.org/v1",
         "kind": "GlobalNetworkPolicy",
@@ -77,11 +77,14 @@ def another(name: str, **spec: Any) -> dict[str, Any]:
     }
 
 
-def deny(direction: str, other: str, region: LabRegion, port: int) -> dict[str, Any]:
-    """A policy in front of the database's own that closes one port between it and another region's pods."""
-    there = {"selector": f'{DATABASE} && geography == "{region.name}"'}
-    ends = {other: there | {"ports": [port]}} if other == "destination" else _from(there, port)
-    rule = {"action": "Deny", "protocol": "TCP", **ends}
+def deny(direction: str, peer_field: str, region: LabRegion, port: int) -> dict[str, Any]:
+    """Return a higher-precedence policy that denies a TCP port to or from a region's database pods.
+
+    `peer_field` is "source" for ingress and "destination" for egress.
+    """
+    peer = {"selector": f'{DATABASE} && geography == "{region.name}"'}
+    entities = {peer_field: peer | {"ports": [port]}} if peer_field == "destination" else _from(peer, port)
+    rule = {"action": "Deny", "protocol": "TCP", **entities}
     types = [direction.capitalize()]
     return another(f"no-{port}-with-{region.name}", order=10, selector=DATABASE, types=types, **{direction: [rule]})
 
@@ -91,20 +94,20 @@ def _from(source: dict[str, Any], port: int) -> dict[str, Any]:
 
 
 def for_both(protocol: str, port: int) -> tuple[Edited, Edited]:
-    """One more port, where the one region lets out and the other lets in."""
+    """Return steps that allow an extra port from the first region's database to the second's."""
     rules = port_rules(protocol, port)
     return edited(OHIO, ingress=rules["ingress"]), edited(EAST, egress=rules["egress"])
 
 
 def port_rules(protocol: str, port: int) -> dict[str, Callable[[Rules], Rules]]:
-    """By direction, the change that allows one more port between database pods."""
-    into = {"action": "Allow", "protocol": protocol, **_from({"selector": DATABASE}, port)}
-    out_of = {"action": "Allow", "protocol": protocol, "destination": {"selector": DATABASE, "ports": [port]}}
-    return {"ingress": with_rules(into), "egress": with_rules(out_of)}
+    """Return, by direction, the edits that allow an extra port between database pods."""
+    ingress = {"action": "Allow", "protocol": protocol, **_from({"selector": DATABASE}, port)}
+    egress = {"action": "Allow", "protocol": protocol, "destination": {"selector": DATABASE, "ports": [port]}}
+    return {"ingress": with_rules(ingress), "egress": with_rules(egress)}
 
 
 def misspelt(policy: dict[str, Any]) -> dict[str, Any]:
-    """The policy applied once more, with an "s" too few: the API server takes it, and forgets that field."""
+    """Return a patch that misspells `serviceAccounts`. The API server prunes the unknown field."""
     spec = json.loads(json.dumps(policy["spec"]))
     spec["ingress"][0]["source"]["serviceAccount"] = {"names": ["cockroachdb"]}
     applied = {key: policy[key] for key in ("apiVersion", "kind")} | {"metadata": {"name": NAME}, "spec": spec}
@@ -112,7 +115,7 @@ def misspelt(policy: dict[str, Any]) -> dict[str, Any]:
 
 
 def is_misspelt(control: Control) -> bool:
-    """The policy has been applied so, and lacks the field that was meant."""
+    """Confirm that the misspelt policy was applied and the field was pruned."""
     policy = control.get(OHIO.name, POLICY)
     if policy is None or APPLIED not in (policy["metadata"].get("annotations") or {}):
         return False
@@ -120,19 +123,19 @@ def is_misspelt(control: Control) -> bool:
 
 
 def blind(role: dict[str, Any]) -> dict[str, Any]:
-    """A ClusterRole that lets nobody read pods."""
-    rules = [rule | {"resources": [each for each in rule["resources"] if each != "pods"]} for rule in role["rules"]]
+    """Return a patch that removes `pods` from the rules of a ClusterRole."""
+    rules = [rule | {"resources": [name for name in rule["resources"] if name != "pods"]} for rule in role["rules"]]
     return {"rules": rules}
 
 
 @dataclass(frozen=True)
 class SetOf:
-    """Somebody writes down, in one cluster, which address a pod of another has now, for policies to know it by.
+    """Create a GlobalNetworkSet with the current IP of a remote database pod.
 
     Attributes:
-        region: where the network set is.
-        remote: whose pod it is, which passes for one of that region's database.
-        pod: its API path.
+        region: the region of the network set.
+        remote: the region of the pod.
+        pod: API path of the pod.
     """
 
     region: LabRegion
@@ -149,24 +152,24 @@ class SetOf:
         return f"database-of-{self.remote.name}"
 
     def apply(self, control: Control) -> None:
-        """Write the address down as it is."""
+        """Create the network set."""
         labels = (control.plan.policy or PolicyPlan((), ())).labels(DATABASE_ROLE, self.remote.name)
-        found = {
+        manifest = {
             "apiVersion": "crd.projectcalico.org/v1",
             "kind": "GlobalNetworkSet",
             "metadata": {"name": self._name, "labels": labels},
             "spec": {"nets": [f"{self._address(control)}/32"]},
         }
-        control.create(self.region.name, _SETS, found)
+        control.create(self.region.name, _SETS, manifest)
 
-    def heal(self, control: Control, memory: None) -> None:
-        """Delete the set: nobody needs it where pods are known by federation."""
+    def heal(self, control: Control, saved: None) -> None:
+        """Delete the network set."""
         control.delete(self.region.name, self.path)
 
     def is_stale(self, control: Control) -> bool:
-        """Whether the pod has an address again, and it is another."""
-        address, held = self._address(control), control.get(self.region.name, self.path)
-        return bool(address and held and held["spec"]["nets"] != [f"{address}/32"])
+        """Confirm that the pod has a new IP that differs from the one in the set."""
+        address, network_set = self._address(control), control.get(self.region.name, self.path)
+        return bool(address and network_set and network_set["spec"]["nets"] != [f"{address}/32"])
 
     def _address(self, control: Control) -> str:
         status = (control.get(self.remote.name, self.pod) or {}).get("status") or {}

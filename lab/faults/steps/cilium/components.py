@@ -1,4 +1,4 @@
-"""What faults do to Cilium beyond the general steps: its pods restarted, its secrets rewritten, its maps changed."""
+"""Fault steps that restart Cilium's pods or alter its tunnel map and kvstore."""
 
 from __future__ import annotations
 
@@ -27,13 +27,11 @@ RESTART_WITHIN = timedelta(seconds=20)
 
 @dataclass(frozen=True)
 class Restarted:
-    """A change that running pods only notice once they are started anew.
+    """Apply a step, then restart pods in kube-system so that it takes effect.
 
     Attributes:
-        change: what is changed.
-        region: where.
-        apps: values of the label `k8s-app`: which pods.
-        node: only that node's pods, None for those of all nodes.
+        apps: values of the `k8s-app` label of the pods.
+        node: restart only the pods on this node; None for all nodes.
     """
 
     change: Step
@@ -42,14 +40,14 @@ class Restarted:
     node: LabNode | None = None
 
     def apply(self, control: Control) -> Any:
-        """Make the change, then start the pods anew."""
-        memory = self.change.apply(control)
+        """Apply the step and restart the pods."""
+        saved = self.change.apply(control)
         self._restart(control)
-        return memory
+        return saved
 
-    def heal(self, control: Control, memory: Any) -> None:
-        """Undo the change, then start the pods anew."""
-        self.change.heal(control, memory)
+    def heal(self, control: Control, saved: Any) -> None:
+        """Revert the step and restart the pods."""
+        self.change.heal(control, saved)
         self._restart(control)
 
     def _restart(self, control: Control) -> None:
@@ -57,20 +55,22 @@ class Restarted:
         for name, _ in before.values():
             control.delete(self.region, f"{SYSTEM}/pods/{name}")
 
-        def renewed() -> bool:
-            now = self._pods(control)
+        def restarted() -> bool:
+            current = self._pods(control)
             return (
-                len(now) == len(before) and not now.keys() & before.keys() and all(ready for _, ready in now.values())
+                len(current) == len(before)
+                and not current.keys() & before.keys()
+                and all(ready for _, ready in current.values())
             )
 
-        wait_for(renewed, RESTART_WITHIN, f"the pods of {' and '.join(self.apps)} in {self.region} to come back")
+        wait_for(restarted, RESTART_WITHIN, f"the pods of {' and '.join(self.apps)} in {self.region} to restart")
 
     def _pods(self, control: Control) -> dict[str, tuple[str, bool]]:
-        """Name and readiness of the pods, by uid."""
-        found = (control.get(self.region, f"{SYSTEM}/pods") or {}).get("items", ())
+        """Return (name, ready) by pod UID."""
+        pods = (control.get(self.region, f"{SYSTEM}/pods") or {}).get("items", ())
         return {
             pod["metadata"]["uid"]: (pod["metadata"]["name"], _is_ready(pod))
-            for pod in found
+            for pod in pods
             if (pod["metadata"].get("labels") or {}).get("k8s-app") in self.apps
             and (self.node is None or pod["spec"].get("nodeName") == self.node.name)
         }
@@ -83,35 +83,34 @@ def _is_ready(pod: Mapping[str, Any]) -> bool:
 
 @dataclass(frozen=True)
 class IdentitiesForgotten:
-    """Changes nothing; healing removes the identities that have come since, which agents under another name made.
+    """On healing, delete the CiliumIdentities that misconfigured agents created.
 
-    In a cluster the operator collects identities that nobody uses, after a quarter of an hour.
+    In a real cluster, cilium-operator garbage-collects unused identities after 15 minutes.
     """
 
     region: str
 
     def apply(self, control: Control) -> frozenset[str]:
-        """Remember those that are there."""
+        """Return the names of the existing identities."""
         return self._names(control)
 
-    def heal(self, control: Control, memory: frozenset[str]) -> None:
-        """Remove the others."""
-        for name in sorted(self._names(control) - memory):
+    def heal(self, control: Control, saved: frozenset[str]) -> None:
+        """Delete the identities created since `apply`."""
+        for name in sorted(self._names(control) - saved):
             control.delete(self.region, f"{IDENTITIES}/{name}")
 
     def _names(self, control: Control) -> frozenset[str]:
-        found = (control.get(self.region, IDENTITIES) or {}).get("items", ())
-        return frozenset(each["metadata"]["name"] for each in found)
+        identities = (control.get(self.region, IDENTITIES) or {}).get("items", ())
+        return frozenset(identity["metadata"]["name"] for identity in identities)
 
 
 @dataclass(frozen=True)
 class TunnelMapEntry:
-    """Another route in the table that plays a node's tunnel map.
+    """Replace or delete an entry in the routing table that simulates a node's tunnel map.
 
     Attributes:
-        node: whose map.
         prefix: the pod CIDR of the entry.
-        route: what stands there in its place, as `ip route` takes it after the prefix; None to take the entry out.
+        route: the `ip route` arguments after the prefix; None deletes the entry.
     """
 
     node: LabNode
@@ -119,7 +118,7 @@ class TunnelMapEntry:
     route: str | None
 
     def apply(self, control: Control) -> str:
-        """Change the entry and remember the old one."""
+        """Change the entry and return the previous route."""
         show = ["ip", "route", "show", "table", str(TUNNEL_TABLE), "exact", str(self.prefix)]
         before = control.run(place(self.node), show).out.strip()
         if self.route is None:
@@ -128,45 +127,45 @@ class TunnelMapEntry:
             self._route(control, "replace", f"{self.prefix} {self.route}")
         return before
 
-    def heal(self, control: Control, memory: str) -> None:
-        """Put the old one back."""
-        self._route(control, "replace", memory)
+    def heal(self, control: Control, saved: str) -> None:
+        """Restore the route."""
+        self._route(control, "replace", saved)
 
-    def _route(self, control: Control, order: str, words: str) -> None:
-        control.run(place(self.node), ["ip", "route", order, *words.split(), "table", str(TUNNEL_TABLE)])
+    def _route(self, control: Control, verb: str, args: str) -> None:
+        control.run(place(self.node), ["ip", "route", verb, *args.split(), "table", str(TUNNEL_TABLE)])
 
 
 def tunnel_map_says(node: LabNode, prefix: object, text: str | None) -> Confirm:
-    """The kernel's entry for that prefix has that text in it, or, with None, there is no entry."""
+    """Confirm that the tunnel map entry for a prefix contains `text`, or is absent if `text` is None."""
     show = ["ip", "route", "show", "table", str(TUNNEL_TABLE), "exact", str(prefix)]
 
     def confirm(control: Control) -> bool:
-        told = control.run(place(node), show).out
-        return not told.strip() if text is None else text in told
+        output = control.run(place(node), show).out
+        return not output.strip() if text is None else text in output
 
     return confirm
 
 
-def ask_store(control: Control, region: LabRegion, *words: str) -> str:
-    """What `etcdctl` says of a region's store, asked from a node there by the store's own administrator.
+def ask_store(control: Control, region: LabRegion, *args: str) -> str:
+    """Run `etcdctl` as the etcd user root against a region's kvstore and return its output.
 
     Raises:
-        FaultError: the store could not be asked, or refused.
+        FaultError: the kvstore is unreachable or rejected the request.
     """
-    return control.run(place(region.nodes[0]), [*_as_root(control, region), *words]).out
+    return control.run(place(region.nodes[0]), [*_as_root(control, region), *args]).out
 
 
 def _as_root(control: Control, region: LabRegion) -> list[str]:
-    """`etcdctl` for a region's store, with its administrator's keys, which are in the lab's folder only."""
+    """Return the `etcdctl` command with root's client certificate, which exists only in the lab's directory."""
     root = control.pki / "mesh" / str(region.plan.cluster_name) / "root"
-    store = f"https://{region.nodes[0].address}:{region.store_port}"
-    # The store's certificate has no addresses of nodes in it.
+    endpoint = f"https://{region.nodes[0].address}:{region.store_port}"
+    # The server certificate has no node IPs among its SANs.
     tls = ("--insecure-skip-tls-verify", f"--cert={root}.pem", f"--key={root}-key.pem")
-    return [_ETCDCTL, "--endpoints", store, *tls]
+    return [_ETCDCTL, "--endpoints", endpoint, *tls]
 
 
 def taken_out_of_store(region: LabRegion, key: str) -> Callable[[Control], tuple[list[str], list[str]]]:
-    """Commands that take a key out of a region's store, and that put it back as it is now."""
+    """Return a factory of two commands: one deletes a kvstore key, the other restores its current value."""
 
     def commands(control: Control) -> tuple[list[str], list[str]]:
         etcdctl = _as_root(control, region)
@@ -178,68 +177,65 @@ def taken_out_of_store(region: LabRegion, key: str) -> Callable[[Control], tuple
 
 @dataclass(frozen=True)
 class EntryInStore:
-    """A key that somebody has put into a region's store."""
+    """Add a key to a region's kvstore."""
 
     region: LabRegion
     key: str
     value: str
 
     def apply(self, control: Control) -> None:
-        """Put it there."""
+        """Put the key."""
         ask_store(control, self.region, "put", self.key, self.value)
 
-    def heal(self, control: Control, memory: None) -> None:
-        """Take it out."""
+    def heal(self, control: Control, saved: None) -> None:
+        """Delete the key."""
         ask_store(control, self.region, "del", self.key)
 
     def is_there(self, control: Control) -> bool:
-        """The store has it."""
+        """Confirm that the key exists."""
         return self.key in ask_store(control, self.region, "get", "--keys-only", self.key).splitlines()
 
 
 @dataclass(frozen=True)
 class RoleMayWrite:
-    """A role of a region's store that may write all keys below a prefix, besides what it may already."""
+    """Grant a kvstore role write permission on a key prefix."""
 
     region: LabRegion
     role: str
     prefix: str
 
     def apply(self, control: Control) -> None:
-        """Let it."""
+        """Grant the permission."""
         ask_store(control, self.region, "role", "grant-permission", "--prefix", self.role, "readwrite", self.prefix)
 
-    def heal(self, control: Control, memory: None) -> None:
-        """Let it no more."""
+    def heal(self, control: Control, saved: None) -> None:
+        """Revoke the permission."""
         ask_store(control, self.region, "role", "revoke-permission", "--prefix", self.role, self.prefix)
 
     def is_so(self, control: Control) -> bool:
-        """The store lists the permission among those to write."""
-        told = ask_store(control, self.region, "role", "get", self.role)
-        return f"(prefix {self.prefix})" in told.partition("KV Write:")[2]
+        """Confirm that the role has the write permission."""
+        output = ask_store(control, self.region, "role", "get", self.role)
+        return f"(prefix {self.prefix})" in output.partition("KV Write:")[2]
 
 
 @dataclass(frozen=True)
 class BackendsKept:
-    """Somebody who puts back what is taken out of the services that a region shares, until a service is gone itself.
-
-    A service of nobody's, which has lost its only backend, tells whether that works.
-    """
+    """Run a script that restores backends removed from a Service in the kvstore, until the Service is deleted."""
 
     region: LabRegion
 
     def apply(self, control: Control) -> str:
-        """Start the program; what is remembered is its pid."""
-        words = (json.dumps(_as_root(control, self.region)), SERVICES)
-        return begin(control, place(self.region.nodes[0]), _KEEP_BACKENDS, *words)
+        """Start the script and return its PID."""
+        args = (json.dumps(_as_root(control, self.region)), SERVICES)
+        return begin(control, place(self.region.nodes[0]), _KEEP_BACKENDS, *args)
 
-    def heal(self, control: Control, memory: str) -> None:
-        """End it, and remove the service."""
-        control.run(place(self.region.nodes[0]), ["kill", memory], check=False)
+    def heal(self, control: Control, saved: str) -> None:
+        """Stop the script and delete the canary Service."""
+        control.run(place(self.region.nodes[0]), ["kill", saved], check=False)
         ask_store(control, self.region, "del", self._key)
 
     def come_back(self, control: Control) -> bool:
-        """Whether they do: one is there again that was taken out when this was last asked."""
+        """Confirm that the canary backend removed by the previous call was restored."""
         if str(_FORMER) in ask_store(control, self.region, "get", self._key):
             return True
         for backends in ((_FORMER,), ()):
@@ -252,8 +248,8 @@ class BackendsKept:
 
     def _service(self, *backends: IPv4Address) -> StoredService:
         cluster = str(self.region.plan.cluster_name)
-        behind = tuple(Backend(address, 80, cluster) for address in backends)
-        return StoredService(cluster, 0, "default", "of-nobody", behind, shared=False)
+        entries = tuple(Backend(address, 80, cluster) for address in backends)
+        return StoredService(cluster, 0, "default", "canary", entries, shared=False)
 
 
 _FORMER = IPv4Address("192.0.2.1")
@@ -262,9 +258,9 @@ _KEEP_BACKENDS = """
 import base64, json, signal, subprocess, sys
 etcdctl, known = json.loads(sys.argv[1]), {}
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
-news = subprocess.Popen([*etcdctl, "watch", "--prefix", sys.argv[2], "--write-out=json"], stdout=subprocess.PIPE)
+watcher = subprocess.Popen([*etcdctl, "watch", "--prefix", sys.argv[2], "--write-out=json"], stdout=subprocess.PIPE)
 try:
-    for line in news.stdout:
+    for line in watcher.stdout:
         for entry in (event["kv"] for event in json.loads(line)["Events"] or ()):
             key = base64.b64decode(entry["key"]).decode()
             if "value" not in entry:
@@ -275,30 +271,27 @@ try:
             if backends != service["backends"]:
                 subprocess.run([*etcdctl, "put", key, json.dumps({**service, "backends": backends})])
 finally:
-    news.kill()
+    watcher.kill()
 """
 
 
 @dataclass(frozen=True)
 class AddressesKept:
-    """Somebody who puts back the addresses that are taken out of a region's store.
-
-    An address of nobody's tells whether that works.
-    """
+    """Run a script that restores pod IPs deleted from a region's kvstore."""
 
     region: LabRegion
 
     def apply(self, control: Control) -> str:
-        """Start the program; what is remembered is its pid."""
-        words = (json.dumps(_as_root(control, self.region)), ADDRESSES)
-        return begin(control, place(self.region.nodes[0]), _KEEP_ADDRESSES, *words)
+        """Start the script and return its PID."""
+        args = (json.dumps(_as_root(control, self.region)), ADDRESSES)
+        return begin(control, place(self.region.nodes[0]), _KEEP_ADDRESSES, *args)
 
-    def heal(self, control: Control, memory: str) -> None:
-        """End it; it takes out what it has put back."""
-        control.run(place(self.region.nodes[0]), ["kill", memory], check=False)
+    def heal(self, control: Control, saved: str) -> None:
+        """Stop the script, which then deletes the keys that it restored."""
+        control.run(place(self.region.nodes[0]), ["kill", saved], check=False)
 
     def come_back(self, control: Control) -> bool:
-        """Whether they do: one is there again that was taken out when this was last asked."""
+        """Confirm that the canary key deleted by the previous call was restored."""
         key = endpoint_key(_FORMER)
         if key in ask_store(control, self.region, "get", "--keys-only", key):
             return True
@@ -309,39 +302,36 @@ class AddressesKept:
 
 _KEEP_ADDRESSES = """
 import base64, json, signal, subprocess, sys
-etcdctl, kept = json.loads(sys.argv[1]), {}
+etcdctl, restored = json.loads(sys.argv[1]), {}
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 watch = [*etcdctl, "watch", "--prefix", "--prev-kv", sys.argv[2], "--write-out=json"]
-news = subprocess.Popen(watch, stdout=subprocess.PIPE)
+watcher = subprocess.Popen(watch, stdout=subprocess.PIPE)
 try:
-    for line in news.stdout:
+    for line in watcher.stdout:
         for event in json.loads(line)["Events"] or ():
             key = base64.b64decode(event["kv"]["key"]).decode()
             if "value" not in event["kv"]:
-                kept[key] = event["prev_kv"]["value"]
-                subprocess.run([*etcdctl, "put", key, base64.b64decode(kept[key]).decode()])
-            elif event["kv"]["value"] != kept.get(key):
-                kept.pop(key, None)
+                restored[key] = event["prev_kv"]["value"]
+                subprocess.run([*etcdctl, "put", key, base64.b64decode(restored[key]).decode()])
+            elif event["kv"]["value"] != restored.get(key):
+                restored.pop(key, None)
 finally:
-    news.kill()
-    for key in kept:
+    watcher.kill()
+    for key in restored:
         subprocess.run([*etcdctl, "del", key])
 """
 
 
 @dataclass(frozen=True)
 class StoreCopied:
-    """A copy of a region's store on a node of another one: it follows the store, and has lost one key.
-
-    An agent that is led to it, see `leads_to_copy`, knows all that the others know but for that key.
-    """
+    """Run a live mirror of a remote kvstore on a node, with one key missing. See `redirect_to_mirror`."""
 
     node: LabNode
     region: LabRegion
     lost: str
 
     def apply(self, control: Control) -> str:
-        """Make it, and take the key out once it is there; what is remembered is the pid of what keeps the copy."""
+        """Start the mirror, delete the key once it has synced, and return the supervisor's PID."""
         server = control.pki / "mesh" / str(self.region.plan.cluster_name) / "clustermesh-apiserver.cilium.io"
         serve = [
             str(etcd_program()),
@@ -358,28 +348,28 @@ class StoreCopied:
         ready = [_ETCDCTL, "--endpoints", _COPY, "endpoint", "health"]
         follow = [*_as_root(control, self.region), "make-mirror", "--prefix=cilium/", _COPY]
         pid = begin(control, place(self.node), _KEEP_COPY, json.dumps([serve, ready, follow]))
-        take = [_ETCDCTL, "--endpoints", _COPY, "del", self.lost]
+        delete = [_ETCDCTL, "--endpoints", _COPY, "del", self.lost]
         wait_for(
-            lambda: control.run(place(self.node), take, check=False).out.strip() == "1",
+            lambda: control.run(place(self.node), delete, check=False).out.strip() == "1",
             RESTART_WITHIN,
-            f"{self.lost} in the copy of {self.region.name}'s store",
+            f"{self.lost} in the mirror of the kvstore of {self.region.name}",
         )
         return pid
 
-    def heal(self, control: Control, memory: str) -> None:
-        """Take the copy away."""
-        control.run(place(self.node), ["kill", memory], check=False)
+    def heal(self, control: Control, saved: str) -> None:
+        """Stop the mirror."""
+        control.run(place(self.node), ["kill", saved], check=False)
 
     def is_what_newcomers_read(self, control: Control) -> bool:
-        """Whoever connects to that store from the node now finds the neighbours of the key, and not the key."""
+        """Confirm that a new kvstore client on the node reads the key's siblings but not the key."""
         siblings = f"{self.lost.rpartition('/')[0]}/"
-        ask = [*_as_root(control, self.region), "get", "--prefix", "--keys-only", siblings]
-        told = control.run(place(self.node), ask, check=False).out.split()
-        return bool(told) and self.lost not in told
+        argv = [*_as_root(control, self.region), "get", "--prefix", "--keys-only", siblings]
+        keys = control.run(place(self.node), argv, check=False).out.split()
+        return bool(keys) and self.lost not in keys
 
 
 def leads_to_copy(node: LabNode, region: LabRegion) -> Filter:
-    """Whatever the node connects to a region's store from now on goes to the copy; what is connected stays so."""
+    """Return a step that redirects a node's new kvstore connections to the mirror."""
     return Filter(
         place(node),
         "  chain output { type nat hook output priority -100; "
@@ -389,10 +379,10 @@ def leads_to_copy(node: LabNode, region: LabRegion) -> Filter:
 
 _ETCDCTL = "etcdctl"
 COPY_PORT = 32479
-"""Where agents find the copy, on the loopback device as all of it."""
+"""The mirror's TLS port for agents, on loopback."""
 
 _COPY, _COPY_PEER = "http://127.0.0.1:32480", "http://127.0.0.1:32481"
-"""Where it is written to, and where it would have others of its kind."""
+"""The mirror's client URL for `make-mirror`, and its peer URL."""
 
 _KEEP_COPY = """
 import json, signal, subprocess, sys, tempfile
@@ -411,15 +401,15 @@ with tempfile.TemporaryDirectory() as folder:
 """
 
 
-def store_shows(region: LabRegion, judge: Callable[[bytes], bool]) -> Confirm:
-    """The certificate that a region's store serves with, PEM, is one of which that holds."""
+def store_shows(region: LabRegion, predicate: Callable[[bytes], bool]) -> Confirm:
+    """Confirm that the kvstore's server certificate (PEM) satisfies a predicate."""
     node = region.nodes[0]
 
     def confirm(control: Control) -> bool:
         root = control.pki / "mesh" / str(region.plan.cluster_name) / "root"
-        words = [str(node.address), str(region.store_port), f"{root}.pem", f"{root}-key.pem"]
-        shown = control.run(place(node), [sys.executable, "-I", "-c", _CERTIFICATE, *words], check=False)
-        return shown.code == 0 and judge(shown.out.encode())
+        args = [str(node.address), str(region.store_port), f"{root}.pem", f"{root}-key.pem"]
+        result = control.run(place(node), [sys.executable, "-I", "-c", _CERTIFICATE, *args], check=False)
+        return result.code == 0 and predicate(result.out.encode())
 
     return confirm
 
@@ -433,11 +423,11 @@ context.load_cert_chain(*pair)
 with socket.create_connection((host, int(port)), 2) as plain, context.wrap_socket(plain) as connection:
     print(ssl.DER_cert_to_PEM_cert(connection.getpeercert(True)))
 """
-"""Prints a server's certificate. Without one of its own it would be turned away before it has seen it."""
+"""Prints a server's certificate. The mTLS handshake fails without a client certificate."""
 
 
 def tunnel(node: LabNode, target: LabNode) -> str:
-    """A route that leads a node's packets into the tunnel to another, as the tunnel map has it."""
+    """Return the `ip route` arguments of a tunnel map entry from `node` to `target`."""
     return (
         f"encap ip id {CILIUM_VNI} dst {target.address} via {target.address} dev {TUNNEL_DEVICE} onlink "
         f"src {node.tunnel_address} mtu {ROUTE_MTU}"

@@ -1,11 +1,11 @@
-"""The lab that the faults of the `azure-cilium` profile are planted in, and where Cilium's objects are in its API."""
+"""The regions and API paths that the `azure-cilium` faults refer to."""
 
 from __future__ import annotations
 
 from lab.topology import LabNode, LabTopology, azure_cilium
 
 LAB: LabTopology = azure_cilium("faults")
-"""The default size. Faults name places and addresses of it, so they are tried on labs of that size."""
+"""Faults name nodes and addresses of this topology, so they need a lab of the default size."""
 
 EASTUS, WESTUS, EUROPE = LAB.regions
 SYSTEM = "/api/v1/namespaces/kube-system"
@@ -16,5 +16,5 @@ IDENTITIES = f"{CILIUM}/ciliumidentities"
 
 
 def cilium_node(node: LabNode) -> str:
-    """The path of the node's CiliumNode."""
+    """Return the API path of a node's CiliumNode."""
     return f"{CILIUM}/ciliumnodes/{node.name}"

@@ -1,4 +1,4 @@
-"""The catalogues of faults agree with the catalogue of requirements, and leave few checks unproven."""
+"""Tests that the fault catalogue is consistent with the requirements and covers their checks."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ UNPROVEN = {
     "aws-calico": {"NET-MTU-007", "NET-POL-018", *OF_THE_DATABASE},
     "azure-cilium": OF_THE_DATABASE,
 }
-"""Checked, and not broken by any fault; docs/internals/fault-injection.md says why."""
+"""Checked requirements without a fault; docs/internals/fault-injection.md gives the reasons."""
 
 
 @pytest.fixture(scope="module")
@@ -33,20 +33,20 @@ def requirements():
 
 
 def checked(profile, requirements):
-    """The requirements that have a check which a lab of that profile lets run."""
+    """Yield the ids of the requirements with a check that applies to a profile."""
     for path in sorted((ROOT / "suites").glob("*/test_*.py")):
         for node in ast.parse(path.read_text()).body:
             marks = [mark for mark in getattr(node, "decorator_list", ()) if isinstance(mark, ast.Call)]
-            told = {ast.unparse(mark.func).rpartition(".")[2]: [each.value for each in mark.args] for mark in marks}
-            for requirement in map(requirements.get, told.get("requirement", ())):
-                needs = {*told.get("needs", ()), *(capability.value for capability in requirement.needs)}
+            markers = {ast.unparse(mark.func).rpartition(".")[2]: [arg.value for arg in mark.args] for mark in marks}
+            for requirement in map(requirements.get, markers.get("requirement", ())):
+                needs = {*markers.get("needs", ()), *(capability.value for capability in requirement.needs)}
                 cloud, cni = profile.split("-")
                 applies = requirement.cloud in ("", cloud) and cni in (requirement.cni or [cni])
                 if applies and not needs & NOT_OFFERED[profile]:
                     yield requirement.id
 
 
-def test_there_are_enough_of_them():
+def test_minimum_fault_count():
     assert sum(len(faults) for faults in CATALOGUE.values()) >= 45
 
 
@@ -57,23 +57,23 @@ def test_names_are_unique(profile):
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_a_fault_names_requirements_that_exist(fault, requirements):
+def test_requirement_ids_exist(fault, requirements):
     for requirement in {fault.requirement, *fault.follows}:
         requirements.get(requirement)
     assert fault.steps
 
 
 @pytest.mark.parametrize("profile", CATALOGUE)
-def test_a_fault_breaks_what_is_checked(profile, requirements):
+def test_faults_target_checked_requirements(profile, requirements):
     assert {fault.requirement for fault in CATALOGUE[profile]} <= set(checked(profile, requirements))
 
 
 @pytest.mark.parametrize("profile", CATALOGUE)
-def test_every_check_has_a_fault_of_its_own_but_for_the_known_few(profile, requirements):
+def test_checked_requirements_have_faults(profile, requirements):
     proven = {fault.requirement for fault in CATALOGUE[profile]}
     assert set(checked(profile, requirements)) - proven == UNPROVEN[profile]
 
 
-def test_the_page_about_the_proof_names_what_is_unproven():
+def test_unproven_requirements_are_documented():
     page = (ROOT / "docs/internals/fault-injection.md").read_text()
     assert all(requirement in page for unproven in UNPROVEN.values() for requirement in unproven)

@@ -1,4 +1,4 @@
-"""Where a fault of the database sits that is planted wherever a standby is."""
+"""Tests for the fault step that filters a standby's traffic."""
 
 import json
 from pathlib import Path
@@ -15,7 +15,7 @@ FAULT = StandbyFiltered("cockroachdb-0", lambda others: f"to {others}")
 
 
 class Lab:
-    """Answers as the stand-in's members with those roles, and keeps the packet filters that are loaded."""
+    """A fake lab that reports Patroni members with the given roles and records the loaded filters."""
 
     plan = PLAN
     pki = Path("/nowhere")
@@ -24,28 +24,28 @@ class Lab:
         self.members = [{"name": f"cockroachdb-0.{region}", "role": role} for region, role in roles.items()]
         self.filters = {}
 
-    def run(self, place, argv, *, text=None, check=True):
+    def run(self, location, argv, *, text=None, check=True):
         if argv[:3] == ["nft", "delete", "table"]:
-            del self.filters[place]
+            del self.filters[location]
         elif argv[0] == "nft":
-            self.filters[place] = text
+            self.filters[location] = text
         return Finished(0, json.dumps({"members": self.members}), "")
 
 
 @pytest.mark.parametrize(("primary", "standby"), [(FIRST, THIRD), (SECOND, THIRD), (THIRD, SECOND)])
-def test_a_standby_is_cut_off_from_the_others_and_the_primary_never_is(primary, standby):
+def test_filters_standby_not_primary(primary, standby):
     lab = Lab(**dict.fromkeys((FIRST, SECOND, THIRD), "replica") | {primary: "leader"})
     others = ", ".join(str(region.pod_cidr) for region in PLAN.others(standby))
 
-    memory = FAULT.apply(lab)
+    saved = FAULT.apply(lab)
 
-    [(place, text)] = lab.filters.items()
-    assert place == f"{standby}/{PLAN.database.namespace(standby)}/cockroachdb-0"
+    [(location, text)] = lab.filters.items()
+    assert location == f"{standby}/{PLAN.database.namespace(standby)}/cockroachdb-0"
     assert f"to {{ {others} }}" in text
-    FAULT.heal(lab, memory)
+    FAULT.heal(lab, saved)
     assert not lab.filters
 
 
-def test_without_a_standby_nothing_is_planted():
+def test_fails_without_standby():
     with pytest.raises(FaultError, match="no standby"):
         FAULT.apply(Lab(**{FIRST: "leader"}))

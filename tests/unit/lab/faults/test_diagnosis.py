@@ -1,7 +1,7 @@
-"""The diagnosis of every fault that was tried: what turned in a trial leads to the layer that the fault sits in.
+"""Tests that root cause analysis finds the layer of each fault from its recorded violations.
 
-`what_turned.json` has, by profile and fault, the requirements that a trial found violated, with `@layer` where the
-judge said where it sees the trouble. `tools/prove.py` tries the faults themselves.
+`violations.json` lists, by profile and fault, the requirements violated in a run of `tools/prove.py`. The suffix
+`@layer` is the layer that the judge reported.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from analysis.core.layer import Layer
 from analysis.diagnosis.root_cause import Violation, root_cause
 from lab.faults import CATALOGUES
 
-TURNED: dict[str, dict[str, list[str]]] = json.loads(Path(__file__).with_name("what_turned.json").read_text())
+TURNED: dict[str, dict[str, list[str]]] = json.loads(Path(__file__).with_name("violations.json").read_text())
 LEAST = 0.95
 
 
-def named(turned: list[str]) -> Layer | None:
-    """The layer that the diagnosis names first."""
-    split = (text.partition("@") for text in turned)
+def named(violations: list[str]) -> Layer | None:
+    """Return the root cause layer for entries of `violations.json`."""
+    split = (text.partition("@") for text in violations)
     cause = root_cause(
         [Violation(load_catalogue().get(name), Layer(layer) if layer else None) for name, _, layer in split]
     )
@@ -30,13 +30,13 @@ def named(turned: list[str]) -> Layer | None:
 
 
 @pytest.mark.parametrize("profile", sorted(TURNED))
-def test_the_diagnosis_names_the_layer_of_the_fault(profile: str) -> None:
+def test_diagnoses_fault_layer(profile: str) -> None:
     layers = {fault.name: fault.layer for fault in CATALOGUES[profile]()}
-    tried = {name: turned for name, turned in TURNED[profile].items() if name in layers}
-    wrong = {
-        name: f"{layers[name].value}, not {told.value if told else 'nothing'}"
-        for name, turned in tried.items()
-        if (told := named(turned)) is not layers[name]
+    recorded = {name: violations for name, violations in TURNED[profile].items() if name in layers}
+    mismatches = {
+        name: f"{layers[name].value}, not {diagnosed.value if diagnosed else 'nothing'}"
+        for name, violations in recorded.items()
+        if (diagnosed := named(violations)) is not layers[name]
     }
-    assert len(tried) > 50
-    assert len(wrong) <= (1 - LEAST) * len(tried), wrong
+    assert len(recorded) > 50
+    assert len(mismatches) <= (1 - LEAST) * len(recorded), mismatches

@@ -1,4 +1,4 @@
-"""Faults of routing daemons: some are noticed at once, and some when the daemon is started anew."""
+"""Tests for the fault steps that edit bird.cfg, with immediate or deferred effect."""
 
 import pytest
 
@@ -11,35 +11,35 @@ BEFORE = "filter in {\n  accept;\n}\n"
 
 
 class Node:
-    """A node with a file and a daemon that reads it when it is told to."""
+    """A fake node whose BIRD loads the configuration file on any `birdcl` command."""
 
     def __init__(self):
         self.file = self.loaded = BEFORE
         self.routes = "[{}]"
 
-    def run(self, _place, argv, *, text=None, check=True):
+    def run(self, _location, argv, *, text=None, check=True):
         if argv[0] == "tee":
             self.file = text
         if argv[0] == "birdcl":
             self.loaded = self.file
-        said = {"cat": self.file, "birdcl": "Reconfigured", "ip": self.routes}
-        return Finished(0, said.get(argv[0], ""), "")
+        outputs = {"cat": self.file, "birdcl": "Reconfigured", "ip": self.routes}
+        return Finished(0, outputs.get(argv[0], ""), "")
 
 
 @pytest.mark.parametrize("loaded", [True, False])
-def test_a_changed_configuration_is_loaded_or_waits_for_the_next_start(loaded):
+def test_config_edit_reloads_on_request(loaded):
     node = Node()
     change = BirdConfig(NODE, replace=(("accept", f"if net = {BLOCK} then reject; accept"),), loaded=loaded)
 
-    memory = change.apply(node)
+    saved = change.apply(node)
     assert "reject" in node.file
     assert ("reject" in node.loaded) is loaded
 
-    change.heal(node, memory)
+    change.heal(node, saved)
     assert node.file == node.loaded == BEFORE
 
 
-def test_a_route_that_will_go_is_there_still():
+def test_pending_rejection_requires_installed_route():
     node = Node()
     assert not will_refuse(NODE, BLOCK)(node)
     node.file = f"if net = {BLOCK} then reject;"
