@@ -18,7 +18,8 @@ def to_json(value: object, *, compact: bool = False) -> str:
 
 def from_json(kind: type[T], text: str | bytes) -> T:
     """Parse and validate JSON. Raises ValueError if it does not describe a value of that type."""
-    return cast(T, _adapter(cast(type, kind)).validate_json(text))
+    # A field under its former name must not be replaced by the default.
+    return cast(T, _adapter(cast(type, kind)).validate_json(text, extra="forbid"))
 
 
 @cache

@@ -138,10 +138,10 @@ class ApiDouble:
             site = web.TCPSite(self.runner, "127.0.0.1", 0)
             await site.start()
             self.port = site._server.sockets[0].getsockname()[1]
-            ready.set()
 
         def serve():
             self.loop.run_until_complete(start())
+            self.loop.call_soon(ready.set)  # a stop() that arrives before run_forever() would be lost
             self.loop.run_forever()
             self.loop.run_until_complete(self.runner.cleanup())
             self.loop.close()
