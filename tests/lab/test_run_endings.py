@@ -22,7 +22,6 @@ def small_run(home, tmp_path):
     for name in ("conftest.py", "pytest.ini"):
         shutil.copy(PROJECT / name, tmp_path / name)
     shutil.copytree(PROJECT / "suites", tmp_path / "suites")
-    shutil.copytree(PROJECT / "reports" / "templates", tmp_path / "reports" / "templates")
     environment = tmp_path / "small.yaml"
     environment.write_text(lab_environment("aws-calico", name="small", regions=2, nodes=2).to_yaml())
     with subprocess.Popen(

@@ -16,7 +16,19 @@ from probes.observers.underlay.nodes import _knock_from
 from provision.process import Process
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = ("analysis", "kube", "probes", "provision", "scenarios", "reporting", "fixtures", "meshproof", "suites")
+PACKAGES = (
+    "analysis",
+    "kube",
+    "storage",
+    "probes",
+    "provision",
+    "gathering",
+    "scenarios",
+    "reporting",
+    "fixtures",
+    "meshproof",
+    "suites",
+)
 LINUX_CODE = ("probes/agent/", "provision/incluster/", "provision/providers/lab.py", "meshproof/commands/lab.py")
 SOURCES = [
     name

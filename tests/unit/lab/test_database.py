@@ -1,8 +1,9 @@
 """The lab database's manifests and Patroni configuration."""
 
+import os
+
 import pytest
 import yaml
-from patroni.config import Config
 
 from analysis.core.plan import DatabasePlan
 from analysis.facts import COCKROACHDB, POSTGRESQL
@@ -98,6 +99,10 @@ def test_replication_is_strictly_synchronous():
 
 
 def test_patroni_timers_are_valid_and_fit_rto(tmp_path):
+    umask = os.umask(0o077)  # the import changes it: findings/patroni-import-changes-umask.sh
+    from patroni.config import Config
+
+    os.umask(umask)
     (path := tmp_path / "patroni.yaml").write_text(yaml.safe_dump(patroni()))
     effective, configured = Config(str(path)), patroni()["bootstrap"]["dcs"]
     effective.set_dynamic_configuration(dict(configured))
