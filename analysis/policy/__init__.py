@@ -1,5 +1,4 @@
-"""Network policy: what a set of policy objects lets through, by which rule, and which rules can never match.
+"""Evaluate Calico, Kubernetes and Cilium network policies offline, and find rules that never match.
 
-Pure semantics of Calico, Kubernetes and Cilium, side by side. The code that enforces policy in the lab shares nothing
-with this one, so that neither hides the other's mistakes.
+The lab's policy enforcement shares no code with this package, so a bug in one cannot mask a bug in the other.
 """

@@ -1,7 +1,7 @@
-"""Policies that add up: what Kubernetes and Cilium have in common, whatever their objects look like.
+"""Model the unordered, additive policy rules that Kubernetes and Cilium have in common.
 
-A rule allows or denies. Rules of all policies that select a pod are one heap without an order: a denial wins, then
-any allowance lets the flow in, and what nothing speaks of is refused where some policy isolates the pod.
+The rules of all policies that select a pod are combined. Deny rules take precedence over allow rules. Unmatched traffic
+is denied if any policy isolates the pod.
 """
 
 from __future__ import annotations
@@ -23,23 +23,23 @@ WITH_PORTS = (Protocol.TCP, Protocol.UDP, Protocol.SCTP)
 
 @dataclass(frozen=True)
 class Block:
-    """Addresses, some of them left out."""
+    """A CIDR with optional exceptions."""
 
     network: IPv4Network | IPv6Network
     excepted: tuple[IPv4Network | IPv6Network, ...] = ()
 
     def holds(self, address: IPv4Address) -> bool:
-        """Whether the address is meant."""
+        """Return whether the address is in the CIDR and in no exception."""
         return address in self.network and not any(address in each for each in self.excepted)
 
 
 @dataclass(frozen=True)
 class Peers:
-    """Who a rule speaks of: whoever one of the selectors or one of the blocks means.
+    """The peers of a rule: the union of its selectors and IP blocks.
 
     Attributes:
-        unknown: what else it names that only the live system could resolve ("toFQDNs"), "" when nothing.
-        domains: the DNS names and patterns among that.
+        unknown: comma-separated fields that can only be resolved at run time, such as "toFQDNs".
+        domains: the DNS names and patterns in those fields.
     """
 
     selectors: tuple[Selector, ...] = ()
@@ -50,7 +50,7 @@ class Peers:
 
 @dataclass(frozen=True)
 class PortSpan:
-    """Ports of a protocol, or those that the target's containers call by a name. Of ICMP: types instead of ports."""
+    """An inclusive port range or a named port of the destination. For ICMP, a range of message types."""
 
     protocol: Protocol
     first: int = 0
@@ -58,7 +58,7 @@ class PortSpan:
     name: str = ""
 
     def covers(self, flow: Flow) -> bool:
-        """Whether the flow goes to one of them."""
+        """Return whether the flow's protocol and destination port match."""
         if flow.protocol is not self.protocol:
             return False
         if self.name:
@@ -68,14 +68,14 @@ class PortSpan:
 
 @dataclass(frozen=True)
 class Rule:
-    """One rule of a policy.
+    """An allow or deny rule.
 
     Attributes:
-        path: what it is called by ("knp/web/allow-front/ingress/0").
-        peers: None for anybody.
-        ports: None for every protocol, ICMP too.
-        layer_7: what it allows is judged once more at layer 7.
-        hollow: why it allows nothing by its very shape: a reason of `DeadRule`, or "".
+        path: identifier, such as "knp/web/allow-front/ingress/0".
+        peers: None matches any peer.
+        ports: None matches any port and protocol, including ICMP.
+        layer_7: allowed traffic is also subject to L7 rules.
+        hollow: the `DeadRule.reason` if the rule is syntactically empty, else "".
     """
 
     path: str
@@ -89,12 +89,12 @@ class Rule:
 
 @dataclass(frozen=True)
 class Unit:
-    """A policy, or an entry of its `specs`: the pods that it selects, and what it says of their traffic.
+    """A parsed policy `spec`, or one entry of `specs`.
 
     Attributes:
-        path: what it is called by ("knp/web/allow-front").
-        subject: of pods of the policy's own cluster; it names the cluster, and the namespace where it has one.
-        isolates: the directions in which its pods take no more than is allowed.
+        path: identifier, such as "knp/web/allow-front".
+        subject: the pod selector, including the implicit cluster and namespace requirements.
+        isolates: the directions in which the selected pods are in default deny.
     """
 
     policy: Policy
@@ -106,7 +106,7 @@ class Unit:
 
 @dataclass(frozen=True)
 class Standing:
-    """All that policies say of one pod in one direction."""
+    """The combined rules that apply to one pod in one direction."""
 
     isolated: bool = False
     denials: tuple[Rule, ...] = ()
@@ -115,7 +115,7 @@ class Standing:
 
 @dataclass
 class UnitIndex:
-    """Units by one label that their subjects need, the rarest: so that few are looked at for each pod."""
+    """Policy specs, indexed by the rarest label that their pod selector requires."""
 
     units: tuple[Unit, ...]
     identities: Identities
@@ -124,40 +124,40 @@ class UnitIndex:
     _standings: dict[int, tuple[Endpoint, Mapping[Direction, Standing]]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        popularity = Counter(pair for unit in self.units for pairs in _needed(unit.subject) for pair in pairs)
-        for number, unit in enumerate(self.units):
-            needed = min(_needed(unit.subject), key=lambda pairs: sum(map(popularity.__getitem__, pairs)), default=None)
-            if needed is None:
-                self._loose.append(number)
-            for pair in needed or ():
-                self._anchored.setdefault(pair, []).append(number)
+        frequency = Counter(pair for spec in self.units for pairs in _needed(spec.subject) for pair in pairs)
+        for index, spec in enumerate(self.units):
+            rarest = min(_needed(spec.subject), key=lambda pairs: sum(map(frequency.__getitem__, pairs)), default=None)
+            if rarest is None:
+                self._loose.append(index)
+            for pair in rarest or ():
+                self._anchored.setdefault(pair, []).append(index)
 
     def of(self, pod: Endpoint) -> tuple[Unit, ...]:
-        """The units that select a pod, in order."""
+        """Return the specs that select a pod, in input order."""
         labels = self.identities.of_pod(pod)
-        near = {number for pair in labels.items() for number in self._anchored.get(pair, ())}
+        candidates = {index for pair in labels.items() for index in self._anchored.get(pair, ())}
         return tuple(
-            self.units[number]
-            for number in sorted(near.union(self._loose))
-            if matches(self.units[number].subject, labels)
+            self.units[index]
+            for index in sorted(candidates.union(self._loose))
+            if matches(self.units[index].subject, labels)
         )
 
     def standing(self, pod: Endpoint, direction: Direction) -> Standing:
-        """What all policies together say of a pod."""
-        known = self._standings.get(id(pod))
-        if known is None or known[0] is not pod:
-            units = self.of(pod)
-            known = self._standings[id(pod)] = (pod, {each: _standing(units, each) for each in Direction})
-        return known[1][direction]
+        """Return the combined rules of all specs that select a pod."""
+        cached = self._standings.get(id(pod))
+        if cached is None or cached[0] is not pod:
+            specs = self.of(pod)
+            cached = self._standings[id(pod)] = (pod, {each: _standing(specs, each) for each in Direction})
+        return cached[1][direction]
 
 
 @dataclass(frozen=True)
 class Matcher:
-    """Whether rules speak of a flow.
+    """Matches rules against flows.
 
     Attributes:
-        blocks_mean_pods: whether a block of addresses means pods that have their address in it.
-        blocks_mean_nodes: likewise for nodes.
+        blocks_mean_pods: IP blocks match pod IPs.
+        blocks_mean_nodes: IP blocks match node IPs.
     """
 
     identities: Identities
@@ -165,9 +165,9 @@ class Matcher:
     blocks_mean_nodes: bool
 
     def first(self, rules: Iterable[Rule], flow: Flow, direction: Direction) -> Rule | None:
-        """The first rule that speaks of the flow."""
-        peer, policed = (flow.source, flow.target) if direction is Direction.INGRESS else (flow.target, flow.source)
-        labels = self.identities.of(peer, policed)
+        """Return the first rule that matches the flow."""
+        peer, subject = (flow.source, flow.target) if direction is Direction.INGRESS else (flow.target, flow.source)
+        labels = self.identities.of(peer, subject)
         for rule in rules:
             if rule.ports is not None and not _covers(rule.ports, flow):
                 continue
@@ -176,7 +176,7 @@ class Matcher:
         return None
 
     def perhaps(self, rules: Iterable[Rule], flow: Flow, direction: Direction) -> Rule | None:
-        """The first rule that may speak of it by what only the running system can resolve, which is never a pod."""
+        """Return the first rule that may match through a peer resolved at run time. Such peers are never pods."""
         peer = flow.source if direction is Direction.INGRESS else flow.target
         if peer.kind is EndpointKind.POD:
             return None
@@ -195,33 +195,33 @@ class Matcher:
 
 
 Refusals: TypeAlias = tuple[tuple[Policy, str], ...]
-"""Policies that no API would have taken, and why: they decide nothing."""
+"""Invalid policies, each with its error message. They are not evaluated."""
 
 
 def read_units(
-    policies: Iterable[Policy], read: Callable[[Policy], Iterable[Unit]]
+    policies: Iterable[Policy], parse: Callable[[Policy], Iterable[Unit]]
 ) -> tuple[tuple[Unit, ...], Refusals]:
-    """Policies as rules, and those that cannot be read as such."""
-    units: list[Unit] = []
-    refused: list[tuple[Policy, str]] = []
+    """Parse each policy and return (specs, invalid policies)."""
+    specs: list[Unit] = []
+    invalid: list[tuple[Policy, str]] = []
     for policy in policies:
         try:
-            units += tuple(read(policy))
+            specs += tuple(parse(policy))
         except KeyError as error:
-            refused.append((policy, f"a field {error} is missing"))
+            invalid.append((policy, f"required field {error} is missing"))
         except (ValueError, TypeError, AttributeError) as error:
-            refused.append((policy, str(error)))
-    return tuple(units), tuple(refused)
+            invalid.append((policy, str(error)))
+    return tuple(specs), tuple(invalid)
 
 
 @lru_cache(maxsize=4096)
 def network(text: str) -> IPv4Network | IPv6Network:
-    """A CIDR, its host bits ignored as the engines do; an address alone is one of full length."""
+    """Parse a CIDR or an IP address, ignoring host bits as the engines do."""
     return ip_network(text, strict=False)
 
 
 def span(protocol: Protocol, port: object, end: object = None) -> PortSpan:
-    """Ports as rules write them: a number, perhaps with an end, or a name; None and 0 for all of them."""
+    """Parse a rule's `port` (number or name) and `endPort`. None and 0 match all ports."""
     text = "" if port is None else str(port)
     if text in ("", "0"):
         return PortSpan(protocol)
@@ -232,11 +232,11 @@ def span(protocol: Protocol, port: object, end: object = None) -> PortSpan:
 
 
 def _covers(ports: Iterable[PortSpan], flow: Flow) -> bool:
-    return any(span.covers(flow) for span in ports)
+    return any(port.covers(flow) for port in ports)
 
 
 def _needed(subject: Selector) -> list[list[tuple[str, str]]]:
-    """For every label that must have one of some values: those pairs."""
+    """Return the accepted (key, value) pairs of each `In` requirement."""
     return [
         [(requirement.key, value) for value in requirement.values]
         for requirement in subject
@@ -244,11 +244,11 @@ def _needed(subject: Selector) -> list[list[tuple[str, str]]]:
     ]
 
 
-def _standing(units: Iterable[Unit], direction: Direction) -> Standing:
-    units = tuple(units)
-    rules = [rule for unit in units for rule in unit.rules if rule.direction is direction]
+def _standing(specs: Iterable[Unit], direction: Direction) -> Standing:
+    specs = tuple(specs)
+    rules = [rule for spec in specs for rule in spec.rules if rule.direction is direction]
     return Standing(
-        isolated=any(direction in unit.isolates for unit in units),
+        isolated=any(direction in spec.isolates for spec in specs),
         denials=tuple(rule for rule in rules if rule.deny),
         allowances=tuple(rule for rule in rules if not rule.deny),
     )

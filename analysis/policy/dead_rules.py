@@ -1,4 +1,4 @@
-"""Rules of Kubernetes and Cilium that never let anything in, never keep anything out, and why."""
+"""Find Kubernetes and Cilium policy rules that never match, and explain why."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from analysis.policy.sets.cidrs import addresses
 from analysis.policy.sets.intervals import IntervalSet
 
 _HOLLOW = {
-    "empty-rule": "it names neither a peer nor a port, and such a rule allows nothing",
-    "empty-peer-list": "its list of peers is there and empty, which means nobody",
-    "entity-none": 'the entity "none" is nobody',
+    "empty-rule": "a rule without peers or ports matches nothing",
+    "empty-peer-list": "an empty peer list matches nothing",
+    "entity-none": 'the entity "none" matches nothing',
 }
 
 
 def dead_rules_of_union(world: World) -> tuple[DeadRule, ...]:
-    """The dead rules of a Kubernetes or Cilium world, policy by policy.
+    """Return the dead rules in policy order.
 
-    A policy that selects nobody is told once, under its own name. What depends on the pods that there are today is told
-    only of a cluster that has any.
+    A policy that selects nothing is reported once, under its own path. Reasons that depend on existing pods are
+    reported only for clusters with known endpoints.
     """
     return tuple(_DeadRules(world).found())
 
@@ -44,34 +44,34 @@ class _DeadRules:
         else:
             self._units, self._refused = read_policies(world, identities)
         self._denials: dict[tuple[str, Selector], list[Rule]] = {}
-        for unit in self._units:
-            for rule in (rule for rule in unit.rules if rule.deny):
-                self._denials.setdefault((unit.policy.cluster, unit.subject), []).append(rule)
+        for spec in self._units:
+            for rule in (rule for rule in spec.rules if rule.deny):
+                self._denials.setdefault((spec.policy.cluster, spec.subject), []).append(rule)
         self._denied: dict[tuple[str, Selector], list[Rule]] = {}
         self._met: dict[Selector, bool] = {}
 
     def found(self) -> Iterator[DeadRule]:
         for policy, reason in self._refused:
-            why = f"the API would not take this policy: {reason}"
-            yield DeadRule(policy.path, "refused", explanation=why, cluster=policy.cluster)
-        for unit in self._units:
-            dead = self._dead_unit(unit)
-            for each in (dead,) if dead else map(partial(self._dead, unit), unit.rules):
+            yield DeadRule(policy.path, "invalid", explanation=f"invalid policy: {reason}", cluster=policy.cluster)
+        for spec in self._units:
+            dead = self._dead_unit(spec)
+            for each in (dead,) if dead else map(partial(self._dead, spec), spec.rules):
                 if each is not None:
-                    yield replace(each, cluster=unit.policy.cluster)
+                    yield replace(each, cluster=spec.policy.cluster)
 
-    def _dead_unit(self, unit: Unit) -> DeadRule | None:
-        if why := conflict(unit.subject):
-            return DeadRule(unit.path, "unsatisfiable-selector", explanation=f"it can never select anything: {why}")
-        if self._is_inhabited(unit) and not any(True for _ in self._pods.selected(unit.subject)):
-            wanted = _told((unit.subject,))
-            return DeadRule(unit.path, "selects-no-endpoints", explanation=f"no pod of its cluster has {wanted}")
+    def _dead_unit(self, spec: Unit) -> DeadRule | None:
+        if reason := conflict(spec.subject):
+            reason = f"the policy selector is unsatisfiable: {reason}"
+            return DeadRule(spec.path, "unsatisfiable-selector", explanation=reason)
+        if self._is_inhabited(spec) and not any(True for _ in self._pods.selected(spec.subject)):
+            selector = _told((spec.subject,))
+            return DeadRule(spec.path, "selects-no-endpoints", explanation=f"no pod in the cluster matches {selector}")
         return None
 
-    def _is_inhabited(self, unit: Unit) -> bool:
-        return unit.policy.cluster in self._inhabited
+    def _is_inhabited(self, spec: Unit) -> bool:
+        return spec.policy.cluster in self._inhabited
 
-    def _dead(self, unit: Unit, rule: Rule) -> DeadRule | None:
+    def _dead(self, spec: Unit, rule: Rule) -> DeadRule | None:
         if rule.hollow:
             return DeadRule(rule.path, rule.hollow, explanation=_HOLLOW[rule.hollow])
         peers = rule.peers
@@ -82,18 +82,16 @@ class _DeadRules:
                 return DeadRule(
                     rule.path,
                     "cidr-covers-only-managed-endpoints",
-                    explanation="all its addresses are of pods, and Cilium knows pods by labels, never by address",
+                    explanation="the CIDRs contain only pod IPs, and Cilium matches pods by identity, not by CIDR",
                 )
-        if why := self._undefined_ports(unit, rule):
-            return DeadRule(rule.path, "named-port-undefined", explanation=why)
-        if not rule.deny and (by := self._denial_over(unit, rule)):
-            return DeadRule(
-                rule.path, "covered-by-deny", by=by, explanation=f"{by} denies all that it allows, and a denial wins"
-            )
-        if peers is not None and self._is_inhabited(unit) and self._is_about_nobody(peers):
-            what = f"no pod there is today is meant: {_told(peers.selectors)}"
-            why = what if peers.selectors else "there is no service that it names, or nobody is behind it"
-            return DeadRule(rule.path, "no-matching-peers", explanation=why)
+        if reason := self._undefined_ports(spec, rule):
+            return DeadRule(rule.path, "named-port-undefined", explanation=reason)
+        if not rule.deny and (by := self._denial_over(spec, rule)):
+            return DeadRule(rule.path, "covered-by-deny", by=by, explanation=f"fully overridden by {by}")
+        if peers is not None and self._is_inhabited(spec) and self._is_about_nobody(peers):
+            no_pod = f"no existing pod matches {_told(peers.selectors)}"
+            reason = no_pod if peers.selectors else "the referenced Service does not exist or has no backends"
+            return DeadRule(rule.path, "no-matching-peers", explanation=reason)
         return None
 
     def _contradiction(self, rule: Rule, peers: Peers) -> DeadRule | None:
@@ -104,16 +102,16 @@ class _DeadRules:
         if conflicts:
             return DeadRule(rule.path, "unsatisfiable-selector", explanation=conflicts[0])
         if empty:
-            network = empty[0].network
-            return DeadRule(rule.path, "contradictory-nets", explanation=f"its exceptions leave nothing of {network}")
+            cidr = empty[0].network
+            return DeadRule(rule.path, "contradictory-nets", explanation=f"`except` covers all of {cidr}")
         return None
 
-    def _undefined_ports(self, unit: Unit, rule: Rule) -> str:
-        """Why none of its ports is one; "" where some is. The pod that a flow goes to says what a name means."""
-        if not self._is_inhabited(unit) or not rule.ports or not all(port.name for port in rule.ports):
+    def _undefined_ports(self, spec: Unit, rule: Rule) -> str:
+        """Return an explanation if the rule has only named ports and no destination pod defines one, else ""."""
+        if not self._is_inhabited(spec) or not rule.ports or not all(port.name for port in rule.ports):
             return ""
         if rule.direction.value == "ingress":
-            targets = list(self._pods.selected(unit.subject))
+            targets = list(self._pods.selected(spec.subject))
         else:
             selectors = ((),) if rule.peers is None else rule.peers.selectors
             targets = [pod for selector in selectors for pod in self._pods.selected(selector)]
@@ -121,29 +119,29 @@ class _DeadRules:
         if not targets or any((port.name, port.protocol) in defined for port in rule.ports):
             return ""
         names = " or ".join(f'"{name}"' for name in dict.fromkeys(port.name for port in rule.ports))
-        return f"no container of the pods it leads to has a port called {names}"
+        return f"no destination pod has a port named {names}"
 
-    def _denial_over(self, unit: Unit, rule: Rule) -> str:
+    def _denial_over(self, spec: Unit, rule: Rule) -> str:
         return next(
             (
-                denial.path
-                for denial in self._denials_for(unit)
-                if denial.direction is rule.direction
-                and _within_ports(rule.ports, denial.ports)
-                and _within_peers(rule.peers, denial.peers)
+                deny_rule.path
+                for deny_rule in self._denials_for(spec)
+                if deny_rule.direction is rule.direction
+                and _within_ports(rule.ports, deny_rule.ports)
+                and _within_peers(rule.peers, deny_rule.peers)
             ),
             "",
         )
 
-    def _denials_for(self, unit: Unit) -> list[Rule]:
-        """The denials that hold for everybody whom the unit selects. A policy acts in its own cluster alone."""
-        key = unit.policy.cluster, unit.subject
+    def _denials_for(self, spec: Unit) -> list[Rule]:
+        """Return the deny rules of the same cluster that apply to every pod that the spec selects."""
+        key = spec.policy.cluster, spec.subject
         if key not in self._denied:
             self._denied[key] = [
-                denial
-                for (cluster, subject), denials in self._denials.items()
-                if cluster == unit.policy.cluster and implies(unit.subject, subject)
-                for denial in denials
+                deny_rule
+                for (cluster, subject), deny_rules in self._denials.items()
+                if cluster == spec.policy.cluster and implies(spec.subject, subject)
+                for deny_rule in deny_rules
             ]
         return self._denied[key]
 
@@ -153,7 +151,7 @@ class _DeadRules:
         return not any(self._is_met(selector) for selector in peers.selectors)
 
     def _is_met(self, selector: Selector) -> bool:
-        """Whether a pod is meant. Whoever is known by a reserved label is there always: nodes, and the world."""
+        """Return whether any peer matches. Reserved identities (host, world) are assumed to exist."""
         if selector not in self._met:
             reserved = any(each.key.startswith(RESERVED) for each in selector)
             self._met[selector] = not selector or reserved or any(True for _ in self._pods.selected(selector))
@@ -169,17 +167,17 @@ def _held(block: Block) -> IntervalSet:
 
 
 def _all(blocks: tuple[Block, ...]) -> IntervalSet:
-    """All addresses of the blocks; every address there is where one of them is of IPv6."""
+    """Return the union of the blocks, or the entire IPv4 space if any block is IPv6."""
     if any(map(_is_six, blocks)):
         return addresses(["0.0.0.0/0"])
-    held = IntervalSet()
+    union = IntervalSet()
     for block in blocks:
-        held = held | _held(block)
-    return held
+        union = union | _held(block)
+    return union
 
 
 def _within_peers(inner: Peers | None, outer: Peers | None) -> bool:
-    """Whether `outer` surely means all that `inner` means. Where that is doubtful, no."""
+    """Return True only if `inner` is provably a subset of `outer`."""
     if outer is None:
         return True
     if any(not selector for selector in outer.selectors):
@@ -188,7 +186,7 @@ def _within_peers(inner: Peers | None, outer: Peers | None) -> bool:
         return False
     if inner.blocks and (any(map(_is_six, inner.blocks)) or not _all(inner.blocks) <= _all(outer.blocks)):
         return False
-    return all(any(implies(one, other) for other in outer.selectors) for one in inner.selectors)
+    return all(any(implies(narrow, wide) for wide in outer.selectors) for narrow in inner.selectors)
 
 
 def _within_ports(inner: tuple[PortSpan, ...] | None, outer: tuple[PortSpan, ...] | None) -> bool:
@@ -208,16 +206,17 @@ def _within_ports(inner: tuple[PortSpan, ...] | None, outer: tuple[PortSpan, ...
 
 
 def _told(selectors: tuple[Selector, ...]) -> str:
-    """Selectors as a reader writes them."""
-    named = [[_in_words(each) for each in selector if each.operator is not Operator.EXISTS] for selector in selectors]
-    said = [" and ".join(filter(None, each)) for each in named]
-    return "; or ".join(filter(None, said)) or "any pod"
+    requirements = [
+        [_in_words(each) for each in selector if each.operator is not Operator.EXISTS] for selector in selectors
+    ]
+    conjunctions = [" and ".join(filter(None, each)) for each in requirements]
+    return "; or ".join(filter(None, conjunctions)) or "the selector"
 
 
 def _in_words(requirement: Requirement) -> str:
-    """A requirement with the words of a reader for what is no label of the pod's own."""
+    """Format a requirement with short names for the implicit cluster and namespace labels."""
     if requirement.key == CLUSTER and requirement.values == {""}:
         return ""
-    words = {NAMESPACE: "namespace", CLUSTER: "cluster"}
-    key = requirement.key.replace(NAMESPACE_LABELS, "its namespace's label ")
-    return str(replace(requirement, key=words.get(key, key)))
+    aliases = {NAMESPACE: "namespace", CLUSTER: "cluster"}
+    key = requirement.key.replace(NAMESPACE_LABELS, "namespace label ")
+    return str(replace(requirement, key=aliases.get(key, key)))

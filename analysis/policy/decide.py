@@ -1,4 +1,4 @@
-"""What becomes of flows in a world, by the engine that enforces policy there."""
+"""Evaluate flows and find dead rules with the policy engine that the clusters use."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from analysis.policy.unmodelled import unmodelled_kinds
 
 
 class Evaluator:
-    """Decides flows. Policies are indexed once, so one of these serves for all flows of a world."""
+    """Evaluates flows. Policies are indexed once, so reuse an instance for all flows of a `World`."""
 
     def __init__(self, world: World) -> None:
         self.world = world
         self.engine = _engine(world)
 
     def decide(self, flow: Flow) -> Decision:
-        """What both ends say: of the source's egress, and of the target's ingress."""
+        """Evaluate egress at the source and ingress at the target."""
         return Decision(egress=self.end(flow, Direction.EGRESS), ingress=self.end(flow, Direction.INGRESS))
 
     def end(self, flow: Flow, direction: Direction) -> EndDecision:
-        """The decision of one end; unresolved if a policy of an unmodelled kind may apply to that end."""
+        """Evaluate one direction. The result is unresolved if a policy of an unmodelled kind may apply."""
         decision = self.engine.end(flow, direction)
         pod = flow.target if direction is Direction.INGRESS else flow.source
         unmodelled = next(unmodelled_kinds(self.world, pod, direction), "")
@@ -33,7 +33,7 @@ class Evaluator:
 
 
 def dead_rules(world: World) -> tuple[DeadRule, ...]:
-    """The rules that never decide anything, and why: from what can never be to what merely is not now."""
+    """Return the rules that never match, each with the reason."""
     return dead_rules_of_calico(world) if world.engine is Engine.CALICO else dead_rules_of_union(world)
 
 

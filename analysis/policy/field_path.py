@@ -6,21 +6,17 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 FieldPath: TypeAlias = tuple[str | int, ...]
-"""How a field is reached: ("spec", "ingress", 0, "source")."""
+"""Keys and list indices, such as ("spec", "ingress", 0, "source")."""
 
 
 def dotted(path: FieldPath) -> str:
-    """A field as a reader looks for it: "spec.ingress[0].source"."""
+    """Format a path as "spec.ingress[0].source"."""
     return "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path).lstrip(".")
 
 
 @dataclass(frozen=True)
 class Complaint:
-    """Something wrong at a field.
-
-    Attributes:
-        check: which sort of finding it is.
-    """
+    """A validation error or warning at a field; `check` is the linter rule id."""
 
     path: FieldPath
     message: str

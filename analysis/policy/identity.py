@@ -1,8 +1,8 @@
-"""What policy engines know of the owner of an address: labels, in one flat space of keys like that of Cilium.
+"""Compute Cilium-style security identity labels for pods, nodes and external addresses.
 
-A pod has its own labels, and those that say its namespace, the namespace's labels, its service account and cluster.
-Whatever is no pod has one reserved label: it is the policed pod's own node, another node, or the world. Selectors of
-Kubernetes NetworkPolicy read in the same space: that of a namespace is one over `NAMESPACE_LABELS`.
+A pod has its own labels plus labels for its namespace, service account and cluster. Other endpoints have a reserved
+label: host, remote-node or world. Kubernetes NetworkPolicy is evaluated over the same labels, with `NAMESPACE_LABELS`
+as the key prefix of a namespaceSelector.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ RESERVED = "reserved:"
 HOST = RESERVED + "host"
 REMOTE_NODE = RESERVED + "remote-node"
 API_SERVER = RESERVED + "kube-apiserver"
-"""Which a node or an address outside bears besides, as a label of its own."""
+"""Set in addition to the reserved label of a node or an external address."""
 
 WORLD = RESERVED + "world"
 
@@ -39,30 +39,30 @@ _WORLD_LABELS = {WORLD: "", RESERVED + "world-ipv4": ""}
 
 
 class Identities:
-    """The labels of a world's endpoints, made once for each."""
+    """Computes and caches the identity labels of endpoints."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._pods: dict[int, tuple[Endpoint, Mapping[str, str]]] = {}
 
-    def of(self, endpoint: Endpoint, policed: Endpoint) -> Mapping[str, str]:
-        """Labels of an endpoint, as the engine on the node of the policed one knows it."""
+    def of(self, endpoint: Endpoint, subject: Endpoint) -> Mapping[str, str]:
+        """Return the labels of an endpoint as seen from the node of `subject`."""
         if endpoint.kind is EndpointKind.POD:
             return self.of_pod(endpoint)
         reserved = _WORLD_LABELS
         if endpoint.kind is not EndpointKind.EXTERNAL:
-            reserved = _HOST_LABELS if same_node(endpoint, policed) else _REMOTE_NODE_LABELS
+            reserved = _HOST_LABELS if same_node(endpoint, subject) else _REMOTE_NODE_LABELS
         return {**reserved, API_SERVER: ""} if API_SERVER in endpoint.labels else reserved
 
     def of_pod(self, pod: Endpoint) -> Mapping[str, str]:
-        """Labels of a pod, which are the same seen from anywhere."""
-        known = self._pods.get(id(pod))
-        if known is None or known[0] is not pod:
-            known = self._pods[id(pod)] = (pod, self._labels(pod))
-        return known[1]
+        """Return the labels of a pod, which are the same on every node."""
+        cached = self._pods.get(id(pod))
+        if cached is None or cached[0] is not pod:
+            cached = self._pods[id(pod)] = (pod, self._labels(pod))
+        return cached[1]
 
     def cluster_name(self, cluster: str) -> str:
-        """What the mesh calls a cluster."""
+        """Return the Cluster Mesh name of a cluster."""
         return self._world.options.cluster_names.get(cluster, cluster)
 
     def _labels(self, pod: Endpoint) -> Mapping[str, str]:
@@ -76,34 +76,34 @@ class Identities:
         }
 
 
-def same_node(one: Endpoint, other: Endpoint) -> bool:
-    """Whether both are, or are on, the same node."""
-    return bool(one.node) and (one.cluster, one.node) == (other.cluster, other.node)
+def same_node(first: Endpoint, second: Endpoint) -> bool:
+    """Return whether two endpoints are on the same node."""
+    return bool(first.node) and (first.cluster, first.node) == (second.cluster, second.node)
 
 
 def pods_of(namespaces: Mapping[str, Any] | None, pods: Mapping[str, Any] | None) -> Selector:
-    """Pods by the API's selectors of their namespace and of themselves. Who has no namespace is no pod: never meant."""
+    """Combine a namespaceSelector and a podSelector into a selector that matches only pods."""
     return (exists(NAMESPACE), *read_selector(namespaces, NAMESPACE_LABELS), *read_selector(pods))
 
 
 class PodIndex:
-    """Pods by their labels, so that few are looked at to find those that a selector means."""
+    """An inverted index from labels to pods."""
 
     def __init__(self, pods: Iterable[Endpoint], identities: Identities) -> None:
         self._pods = [(pod, identities.of_pod(pod)) for pod in pods if pod.kind is EndpointKind.POD]
         self._by_label: dict[tuple[str, str], list[int]] = {}
-        for number, (_, labels) in enumerate(self._pods):
+        for index, (_, labels) in enumerate(self._pods):
             for pair in labels.items():
-                self._by_label.setdefault(pair, []).append(number)
+                self._by_label.setdefault(pair, []).append(index)
 
     def selected(self, selector: Selector) -> Iterable[Endpoint]:
-        """The pods that it means, in the order that they were given."""
-        wanted = [requirement for requirement in selector if requirement.operator is Operator.IN]
+        """Yield the matching pods in input order."""
+        required = [requirement for requirement in selector if requirement.operator is Operator.IN]
         by_label: list[list[int]] = [
-            [number for value in each.values for number in self._by_label.get((each.key, value), ())] for each in wanted
+            [index for value in each.values for index in self._by_label.get((each.key, value), ())] for each in required
         ]
         candidates = min(by_label, key=len) if by_label else range(len(self._pods))
-        for number in sorted(candidates):
-            pod, labels = self._pods[number]
+        for index in sorted(candidates):
+            pod, labels = self._pods[index]
             if all(requirement.matches(labels) for requirement in selector):
                 yield pod

@@ -1,7 +1,7 @@
-"""The world that policies act in: clusters with namespaces and endpoints, policy objects, flows, and decisions.
+"""Define the data model of policy evaluation: endpoints, policy objects, flows and decisions.
 
-A policy acts on endpoints of its own cluster only, in every product: of a flow the egress is decided by the policies of
-the source's cluster and the ingress by those of the target's.
+In every engine, a policy applies only to endpoints in its own cluster: the source's cluster decides egress and the
+target's cluster decides ingress.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any
 
 
 class Engine(str, Enum):
-    """The product that enforces policy. Each of them enforces Kubernetes NetworkPolicy too, in its own way."""
+    """The policy implementation. Each one also enforces Kubernetes NetworkPolicy."""
 
     CALICO = "calico"
     KUBERNETES = "kubernetes"
@@ -22,7 +22,7 @@ class Engine(str, Enum):
 
 
 class PolicyKind(str, Enum):
-    """Kinds of policy objects, by the short names that rules are called by."""
+    """A policy kind. The value is the prefix of its rule paths."""
 
     GLOBAL_NETWORK_POLICY = "gnp"
     NETWORK_POLICY = "np"
@@ -34,14 +34,14 @@ class PolicyKind(str, Enum):
 
 
 class Direction(str, Enum):
-    """As the policed endpoint sees it."""
+    """The traffic direction, relative to the selected endpoint."""
 
     INGRESS = "ingress"
     EGRESS = "egress"
 
 
 class Protocol(str, Enum):
-    """Protocols that rules can name."""
+    """An IP protocol that rules can match."""
 
     TCP = "TCP"
     UDP = "UDP"
@@ -58,7 +58,7 @@ class Protocol(str, Enum):
 
     @property
     def number(self) -> int:
-        """Its IANA protocol number."""
+        """The IANA protocol number."""
         return _IANA[self.value]
 
 
@@ -79,11 +79,11 @@ _IANA = {
 
 
 class EndpointKind(str, Enum):
-    """What an address belongs to."""
+    """The type of an endpoint."""
 
     POD = "pod"
     HOST_POD = "hostpod"
-    """A pod in its node's network: to policy it is the node."""
+    """A hostNetwork pod, which policy treats as its node."""
 
     NODE = "node"
     EXTERNAL = "external"
@@ -91,11 +91,11 @@ class EndpointKind(str, Enum):
 
 @dataclass(frozen=True)
 class Endpoint:
-    """An address and what policy engines know of its owner.
+    """An IP address with the metadata that policies match on.
 
     Attributes:
-        cluster: "" for an external one.
-        ports: name, protocol and number of its container ports.
+        cluster: "" for an external endpoint.
+        ports: (name, protocol, number) of each container port.
     """
 
     name: str
@@ -114,9 +114,9 @@ class Policy:
     """A policy object in a cluster.
 
     Attributes:
-        namespace: "" for kinds without one.
-        specs: its `spec`, or the entries of its `specs`, as in the API object.
-        source: the file and line it was read from ("policies.yaml:12"), "" for one from an API.
+        namespace: "" for cluster-scoped kinds.
+        specs: the raw `spec` and the entries of `specs`.
+        source: file and line, such as "policies.yaml:12"; "" if read from an API server.
     """
 
     cluster: str
@@ -128,7 +128,7 @@ class Policy:
 
     @property
     def path(self) -> str:
-        """What its rules are called by: "gnp/deny-all", "np/web/allow-front"."""
+        """The identifier that prefixes its rule paths: "gnp/deny-all", "np/web/allow-front"."""
         return "/".join(filter(None, (self.kind.value, self.namespace, self.name)))
 
 
@@ -167,11 +167,11 @@ class Tier:
 
 @dataclass(frozen=True)
 class HostEndpoint:
-    """A Calico HostEndpoint: a node's own interface that policies select by labels.
+    """A Calico HostEndpoint: a node interface that policies can select.
 
     Attributes:
-        interface: its name, "*" for all of the node's, "" when only addresses are said.
-        addresses: its `expectedIPs`; rules know it as a peer by them alone.
+        interface: "*" for all interfaces; "" if identified by address only.
+        addresses: `expectedIPs`, the only addresses that rule selectors match it by.
     """
 
     cluster: str
@@ -186,11 +186,10 @@ class HostEndpoint:
 
 @dataclass(frozen=True)
 class Service:
-    """A Kubernetes Service, as rules name it.
+    """A Kubernetes Service that rules can refer to.
 
     Attributes:
-        selector: None for one without a selector.
-        backends: address, protocol and port of what stands behind it, ready or not.
+        backends: (address, protocol, port) of each backend, ready or not.
     """
 
     cluster: str
@@ -203,7 +202,7 @@ class Service:
 
 @dataclass(frozen=True)
 class CidrGroup:
-    """A CiliumCIDRGroup: networks that rules mean by its name or by its labels."""
+    """A CiliumCIDRGroup, which rules refer to by name or by label."""
 
     cluster: str
     name: str
@@ -213,17 +212,16 @@ class CidrGroup:
 
 @dataclass(frozen=True)
 class EngineOptions:
-    """Settings of the engine that change what policies mean.
+    """Engine settings that affect policy semantics.
 
     Attributes:
-        federation: endpoints of other clusters are known by their labels (Calico Enterprise; Cilium knows them always).
-        default_endpoint_to_host_action: Calico's, for traffic from a pod to its own node.
-        default_local_cluster: Cilium's `policy-default-local-cluster`: selectors mean the own cluster unless they say.
+        federation: Calico Enterprise federated endpoint identity: selectors match remote endpoints.
+        default_endpoint_to_host_action: Felix's action for traffic from a pod to its node.
+        default_local_cluster: Cilium's `policy-default-local-cluster`: selectors default to the local cluster.
         enforcement_mode: Cilium's `enable-policy`: default, always or never.
         allow_localhost: Cilium's `allow-localhost`: auto, always or policy.
         cidr_match_mode: Cilium's `policy-cidr-match-mode`: "" or nodes.
-        pod_cidrs: where pods have their addresses, for rules that name addresses.
-        cluster_names: the name that a cluster bears in a Cilium mesh, where it differs from `Endpoint.cluster`.
+        cluster_names: Cluster Mesh names by `Endpoint.cluster`, where they differ.
     """
 
     federation: bool = False
@@ -238,13 +236,13 @@ class EngineOptions:
 
 @dataclass(frozen=True)
 class World:
-    """Everything that decides what a flow meets.
+    """A snapshot of all inputs to policy evaluation, across clusters.
 
     Attributes:
         namespaces: labels by (cluster, namespace).
         service_accounts: labels by (cluster, namespace, name).
-        options: of the engine in clusters that have none of their own.
-        options_by_cluster: of the others; during an upgrade clusters differ.
+        options: the default engine settings.
+        options_by_cluster: overrides; clusters can differ during an upgrade.
     """
 
     engine: Engine
@@ -262,18 +260,18 @@ class World:
     unmodelled: tuple[UnmodelledPolicy, ...] = ()
 
     def options_of(self, cluster: str) -> EngineOptions:
-        """The engine's settings in that cluster."""
+        """Return the engine settings of a cluster."""
         return self.options_by_cluster.get(cluster, self.options)
 
 
 @dataclass(frozen=True)
 class Flow:
-    """The first packet of a new connection, after service translation and without source NAT.
+    """The first packet of a connection, after Service DNAT and without SNAT.
 
     Attributes:
-        port: of the destination; 0 for ICMP.
-        source_port: one that the system picks, unless said otherwise.
-        icmp_type: of an ICMP message; an echo request unless said otherwise.
+        port: the destination port; 0 for ICMP.
+        source_port: defaults to an ephemeral port.
+        icmp_type: defaults to echo request.
     """
 
     source: Endpoint
@@ -287,13 +285,13 @@ class Flow:
 
 @dataclass(frozen=True)
 class EndDecision:
-    """What one end of a flow says.
+    """The egress or ingress decision for a flow.
 
     Attributes:
-        decider: the rule that decides ("gnp/name/ingress/0"), or what decides where no rule does ("default-deny",
-            "tier/default/end", "not-policed", ...: the words of policy-vectors.yaml).
-        layer_7: it is allowed at layer 4 only; a layer 7 rule still judges requests.
-        unresolved: a rule that may decide otherwise: it names what only the running system can resolve, like DNS names.
+        decider: the path of the matching rule ("gnp/name/ingress/0") or the name of a default ("default-deny",
+            "tier/default/end", "not-policed").
+        layer_7: allowed at L4, with requests still subject to L7 rules.
+        unresolved: a rule or policy that may change the decision but cannot be evaluated offline, such as toFQDNs.
     """
 
     allowed: bool
@@ -304,37 +302,35 @@ class EndDecision:
 
 @dataclass(frozen=True)
 class Decision:
-    """What becomes of a flow: it gets through when both ends allow it."""
+    """The egress and ingress decisions for a flow."""
 
     egress: EndDecision
     ingress: EndDecision
 
     @property
     def allowed(self) -> bool:
-        """Both ends let it through."""
+        """Whether both egress and ingress allow the flow."""
         return self.egress.allowed and self.ingress.allowed
 
     @property
     def unresolved(self) -> str:
-        """A rule by which it may come otherwise, "" when that is sure."""
+        """A rule or policy that may change the decision; "" if the decision is certain."""
         return self.egress.unresolved or self.ingress.unresolved
 
     @property
     def decider(self) -> str:
-        """The rule that stopped it, else the one that let it in."""
+        """The egress decider if egress is denied, else the ingress decider."""
         return self.egress.decider if not self.egress.allowed else self.ingress.decider
 
 
 @dataclass(frozen=True)
 class DeadRule:
-    """A rule that never matches anything.
+    """A rule or policy that never matches.
 
     Attributes:
-        rule: what it is called by ("gnp/name/ingress/0").
-        reason: one of those in docs/guides/policy-lint.md ("unsatisfiable-selector", "shadowed", ...).
-        by: the rule that is in front of it, for "shadowed" and "covered-by-deny".
-        explanation: why, in a sentence that a reader of the policy understands at once.
-        cluster: where its policy is; rules of the same name in other clusters are others.
+        rule: its path, such as "gnp/name/ingress/0"; unique within `cluster`.
+        reason: a linter rule id (docs/guides/policy-lint.md).
+        by: the rules that take precedence, for "shadowed" and "covered-by-deny".
     """
 
     rule: str

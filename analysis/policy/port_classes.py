@@ -1,7 +1,7 @@
-"""Port ranges within which the policies decide alike.
+"""Partition the port space into ranges that all policies treat identically.
 
-A verdict can change only at a port that some rule names or some container calls its own. Between two such edges it is
-the same for every port, so one flow for each stretch tells of all 65,535.
+A decision can change only at a port that a rule, container or Service refers to, so one flow per range covers all
+65,535 ports.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any, TypeAlias
 from analysis.policy.model import Endpoint, World
 
 Span: TypeAlias = tuple[int, int]
-"""First and last of a run of ports, both included."""
+"""Inclusive (first, last)."""
 
 ALL_PORTS: Span = (1, 65535)
 _DNS_LABEL = "k8s-app"
@@ -21,26 +21,21 @@ _PORT_KEYS = {"port", "endPort", "ports", "notPorts", "number", "start", "end", 
 
 
 def is_dns(endpoint: Endpoint) -> bool:
-    """Whether the pod is a DNS server of its cluster."""
+    """Return whether the pod is a cluster DNS server."""
     return endpoint.labels.get(_DNS_LABEL) == "kube-dns"
 
 
-def port_edges(world: World, more: Iterable[int] = ()) -> tuple[Span, ...]:
-    """All ports, cut into stretches within which every verdict is the same.
-
-    Args:
-        world: whose rules, containers and services name ports.
-        more: ports that are to stand by themselves too.
-    """
-    spans = {(port, port) for port in more}
-    spans |= {(number, number) for endpoint in world.endpoints for _, _, number in endpoint.ports}
-    spans |= {(number, number) for service in world.services for *_, number in service.backends}
+def port_edges(world: World, extra_ports: Iterable[int] = ()) -> tuple[Span, ...]:
+    """Return the sorted ranges that partition 1-65535. Each port in `extra_ports` gets a range of its own."""
+    ranges = {(port, port) for port in extra_ports}
+    ranges |= {(number, number) for endpoint in world.endpoints for _, _, number in endpoint.ports}
+    ranges |= {(number, number) for service in world.services for *_, number in service.backends}
     for policy in world.policies:
         for spec in policy.specs:
-            spans.update(_named_ports(spec, ""))
+            ranges.update(_named_ports(spec, ""))
     lowest, highest = ALL_PORTS
     starts = {lowest, highest + 1}
-    for first, last in spans:
+    for first, last in ranges:
         starts |= {first, last + 1}
     return tuple(
         (first, after - 1) for first, after in pairwise(sorted(s for s in starts if lowest <= s <= highest + 1))
@@ -48,17 +43,17 @@ def port_edges(world: World, more: Iterable[int] = ()) -> tuple[Span, ...]:
 
 
 def _named_ports(value: Any, key: str) -> Iterator[Span]:
-    """Every port and range that a policy's document names, whatever product it is for: a superset does no harm."""
+    """Yield every port and port range in a spec of any kind. False positives only add boundaries."""
     if isinstance(value, Mapping):
         if "port" in value and value.get("endPort") is not None:
             yield from _span(f"{value['port']}:{value['endPort']}")
         if "start" in value and "end" in value:
             yield from _span(f"{value['start']}:{value['end']}")
-        for name, inner in value.items():
-            yield from _named_ports(inner, name)
+        for name, child in value.items():
+            yield from _named_ports(child, name)
     elif isinstance(value, list | tuple):
-        for inner in value:
-            yield from _named_ports(inner, key)
+        for child in value:
+            yield from _named_ports(child, key)
     elif key in _PORT_KEYS:
         yield from _span(str(value))
 

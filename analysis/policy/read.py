@@ -1,6 +1,6 @@
-"""Policy objects of the API, read into a world: from facts of running clusters, or from manifests of whom nothing runs.
+"""Build the input of policy evaluation from observed cluster state or from manifests.
 
-Calico's objects come in two groups, `projectcalico.org/v3` and the one that they are stored as; both mean the same.
+Calico's API group `projectcalico.org` and its storage group `crd.projectcalico.org` are treated as equivalent.
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ CILIUM_GROUP = "cilium.io"
 
 POLICY_KINDS: Mapping[tuple[str, str], PolicyKind] = {
     **{
-        (group, kind): meaning
+        (group, kind): policy_kind
         for group in CALICO_GROUPS
-        for kind, meaning in {
+        for kind, policy_kind in {
             "GlobalNetworkPolicy": PolicyKind.GLOBAL_NETWORK_POLICY,
             "NetworkPolicy": PolicyKind.NETWORK_POLICY,
             "StagedGlobalNetworkPolicy": PolicyKind.STAGED_GLOBAL_NETWORK_POLICY,
@@ -51,7 +51,7 @@ POLICY_KINDS: Mapping[tuple[str, str], PolicyKind] = {
     (CILIUM_GROUP, "CiliumNetworkPolicy"): PolicyKind.CILIUM_NETWORK_POLICY,
     (CILIUM_GROUP, "CiliumClusterwideNetworkPolicy"): PolicyKind.CILIUM_CLUSTERWIDE_NETWORK_POLICY,
 }
-"""Kinds of policy by API group and name. NetworkPolicy is a kind of two groups."""
+"""Policy kinds by (API group, kind). Both Kubernetes and Calico define a NetworkPolicy."""
 
 _CLUSTERWIDE = {
     PolicyKind.GLOBAL_NETWORK_POLICY,
@@ -70,24 +70,20 @@ ENFORCED: Mapping[Engine, frozenset[PolicyKind]] = {
     ),
     Engine.KUBERNETES: frozenset(_BUILT_IN),
 }
-"""What each engine looks at; it does not see the others' kinds."""
+"""The kinds that each engine enforces."""
 
 _ENGINES = {Cni.CALICO_BGP: Engine.CALICO, Cni.CILIUM_CLUSTERMESH: Engine.CILIUM, Cni.NATIVE: Engine.KUBERNETES}
 
 _NAMES_SERVICES = ('"services"', '"toServices"')
-"""What is in the text of a policy that names a service, of Calico's or of Cilium's."""
+"""The JSON keys with which Calico and Cilium rules refer to a Service."""
 
 _LOCAL_CLUSTER_DEFAULT_SINCE = (1, 19)
-"""Cilium's release from which selectors mean the own cluster unless they say another."""
+"""The Cilium release in which `policy-default-local-cluster` became true by default."""
 
 
 @dataclass(frozen=True)
 class ApiObject:
-    """An object of a cluster's API.
-
-    Attributes:
-        source: the file and line it was read from, "" for one from an API.
-    """
+    """A raw Kubernetes object. `source` is its file and line, or "" if it was read from an API server."""
 
     cluster: str
     document: Mapping[str, Any]
@@ -95,47 +91,47 @@ class ApiObject:
 
     @property
     def group(self) -> str:
-        """Its API group, without the version."""
+        """The API group, without the version."""
         return str(self.document.get("apiVersion") or "").rpartition("/")[0]
 
     @property
     def kind(self) -> str:
-        """Its kind, as the API calls it."""
+        """The `kind`, or ""."""
         return str(self.document.get("kind") or "")
 
     @property
     def name(self) -> str:
-        """Its name."""
+        """The `metadata.name`, or ""."""
         return str(self.metadata.get("name") or "")
 
     @property
     def metadata(self) -> Mapping[str, Any]:
-        """Its metadata, {} when it has none."""
+        """The `metadata`, or {}."""
         return _object(self.document.get("metadata"))
 
     @property
     def spec(self) -> Mapping[str, Any]:
-        """Its spec, {} when it has none."""
+        """The `spec`, or {}."""
         return _object(self.document.get("spec"))
 
     @property
     def labels(self) -> dict[str, str]:
-        """Its labels."""
+        """The `metadata.labels`, with values as strings."""
         return {key: str(value) for key, value in (self.metadata.get("labels") or {}).items()}
 
     @property
     def policy_kind(self) -> PolicyKind | None:
-        """What policy it is; None for anything else."""
+        """The policy kind, or None for other objects."""
         return POLICY_KINDS.get((self.group, self.kind))
 
 
 def _object(value: Any) -> Mapping[str, Any]:
-    """The value, {} for anything that is no object: manifests may hold whatever their author wrote."""
+    """Return {} for a non-mapping, since manifests are not validated yet."""
     return value if isinstance(value, Mapping) else {}
 
 
 def world_of(policies: Policies, plan: Plan) -> World:
-    """The world that the facts tell of, with the engine and the regions of the plan. Clusters are called as regions."""
+    """Build a `World` from observed facts. The plan's CNI selects the engine; clusters are named after regions."""
     engine = _ENGINES[plan.cni]
     objects = [ApiObject(each.region, json.loads(each.document)) for each in policies.objects]
     options = _options(policies, plan)
@@ -162,7 +158,7 @@ def world_from(
     options: EngineOptions | None = None,
     options_by_cluster: Mapping[str, EngineOptions] | None = None,
 ) -> World:
-    """A world of objects. What the engine does not look at is left out."""
+    """Build a `World` from API objects, ignoring the kinds of other engines."""
     objects = tuple(objects)
     calico = [each for each in objects if engine is Engine.CALICO and each.group in CALICO_GROUPS]
     return World(
@@ -190,33 +186,33 @@ def world_from(
     )
 
 
-def _is_unmodelled(read: ApiObject, engine: Engine) -> bool:
-    if read.policy_kind is PolicyKind.CLUSTER_NETWORK_POLICY:
+def _is_unmodelled(resource: ApiObject, engine: Engine) -> bool:
+    if resource.policy_kind is PolicyKind.CLUSTER_NETWORK_POLICY:
         return engine is Engine.CILIUM  # enforced from 1.20 on, behind a flag
-    return read.policy_kind is None and read.kind.endswith("Policy") and not read.kind.startswith("Staged")
+    return resource.policy_kind is None and resource.kind.endswith("Policy") and not resource.kind.startswith("Staged")
 
 
-def _policy(read: ApiObject) -> Policy:
-    kind = POLICY_KINDS[read.group, read.kind]
-    namespace = "" if kind in _CLUSTERWIDE else str(read.metadata.get("namespace") or "default")
-    specs = (*([read.spec] if read.spec else []), *(read.document.get("specs") or ()))
-    return Policy(read.cluster, kind, read.name, specs or ({},), namespace, read.source)
+def _policy(resource: ApiObject) -> Policy:
+    kind = POLICY_KINDS[resource.group, resource.kind]
+    namespace = "" if kind in _CLUSTERWIDE else str(resource.metadata.get("namespace") or "default")
+    specs = (*([resource.spec] if resource.spec else []), *(resource.document.get("specs") or ()))
+    return Policy(resource.cluster, kind, resource.name, specs or ({},), namespace, resource.source)
 
 
-def _network_set(read: ApiObject) -> NetworkSet:
-    namespace = str(read.metadata.get("namespace") or "") if read.kind == "NetworkSet" else ""
-    nets, domains = (tuple(read.spec.get(field) or ()) for field in ("nets", "allowedEgressDomains"))
-    return NetworkSet(read.cluster, read.name, nets, read.labels, namespace, domains)
+def _network_set(resource: ApiObject) -> NetworkSet:
+    namespace = str(resource.metadata.get("namespace") or "") if resource.kind == "NetworkSet" else ""
+    nets, domains = (tuple(resource.spec.get(field) or ()) for field in ("nets", "allowedEgressDomains"))
+    return NetworkSet(resource.cluster, resource.name, nets, resource.labels, namespace, domains)
 
 
 def _services(policies: Policies) -> Iterator[Service]:
-    """The services of clusters in which some rule names one, with who is behind them."""
-    naming = {each.region for each in policies.objects if any(word in each.document for word in _NAMES_SERVICES)}
+    """Yield the Services, with backends, of the clusters in which a rule refers to a Service."""
+    regions = {each.region for each in policies.objects if any(key in each.document for key in _NAMES_SERVICES)}
     pods: defaultdict[tuple[str, str], list[PolicyEndpoint]] = defaultdict(list)
     for pod in policies.endpoints:
         pods[pod.region, pod.namespace].append(pod)
     for each in policies.services:
-        if each.region in naming:
+        if each.region in regions:
             yield Service(
                 each.region,
                 each.namespace,
@@ -228,7 +224,7 @@ def _services(policies: Policies) -> Iterator[Service]:
 
 
 def _backends(service: NamedService, pods: Iterable[PolicyEndpoint]) -> Iterator[tuple[IPv4Address, Protocol, int]]:
-    """Address, protocol and port of its pods; its own address stands for backends that are no pods of its choice."""
+    """Yield (address, protocol, port) per backend. A Service without a selector is represented by its ClusterIP."""
     if service.selector is None:
         if service.address is not None:
             yield from ((service.address, Protocol(protocol), port) for protocol, port, _ in service.ports)
@@ -242,26 +238,26 @@ def _backends(service: NamedService, pods: Iterable[PolicyEndpoint]) -> Iterator
                     yield pod.address, Protocol(protocol), port
 
 
-def _tier(read: ApiObject) -> Tier:
-    order = read.spec.get("order")
+def _tier(resource: ApiObject) -> Tier:
+    order = resource.spec.get("order")
     return Tier(
-        read.cluster,
-        read.name,
+        resource.cluster,
+        resource.name,
         None if order is None else float(order),
-        str(read.spec.get("defaultAction") or "Deny"),
+        str(resource.spec.get("defaultAction") or "Deny"),
     )
 
 
-def _host_endpoint(read: ApiObject) -> HostEndpoint:
-    spec = read.spec
+def _host_endpoint(resource: ApiObject) -> HostEndpoint:
+    spec = resource.spec
     addresses = [ip_address(each) for each in spec.get("expectedIPs") or ()]
     return HostEndpoint(
-        cluster=read.cluster,
-        name=read.name,
+        cluster=resource.cluster,
+        name=resource.name,
         node=str(spec.get("node") or ""),
         interface=str(spec.get("interfaceName") or ""),
         addresses=tuple(each for each in addresses if not isinstance(each, IPv6Address)),
-        labels=read.labels,
+        labels=resource.labels,
         profiles=tuple(spec.get("profiles") or ()),
         ports=_ports((each["name"], each["protocol"], each["port"]) for each in spec.get("ports") or ()),
     )
@@ -282,7 +278,6 @@ def _endpoint(pod: PolicyEndpoint, address: IPv4Address) -> Endpoint:
 
 
 def _ports(ports: Iterable[tuple[str, str, int]]) -> tuple[tuple[str, Protocol, int], ...]:
-    """Ports of protocols that rules can name; containers have no others."""
     known = {each.value: each for each in Protocol}
     return tuple(
         (name, known[protocol], int(port))
@@ -292,7 +287,7 @@ def _ports(ports: Iterable[tuple[str, str, int]]) -> tuple[tuple[str, Protocol, 
 
 
 def _options(policies: Policies, plan: Plan) -> EngineOptions:
-    """What holds for the whole mesh."""
+    """Return the mesh-wide settings."""
     return EngineOptions(
         federation=any(each.source == "federation" for each in policies.remotes),
         pod_cidrs=tuple(str(region.pod_cidr) for region in plan.regions),
@@ -301,7 +296,6 @@ def _options(policies: Policies, plan: Plan) -> EngineOptions:
 
 
 def _options_by_cluster(policies: Policies, common: EngineOptions) -> dict[str, EngineOptions]:
-    """The settings of each cluster, as far as they were read."""
     by_cluster: defaultdict[str, dict[str, str]] = defaultdict(dict)
     for cluster, key, value in policies.settings:
         by_cluster[cluster][key] = value
@@ -321,8 +315,8 @@ def _options_by_cluster(policies: Policies, common: EngineOptions) -> dict[str, 
 
 
 def _means_local_cluster(settings: Mapping[str, str]) -> bool:
-    said = settings.get("policy-default-local-cluster")
-    if said:
-        return said.lower() == "true"
+    configured = settings.get("policy-default-local-cluster")
+    if configured:
+        return configured.lower() == "true"
     major, minor, *_ = [*settings.get("version", "").lstrip("v").split("."), "", ""]
     return not (major.isdecimal() and minor.isdecimal()) or (int(major), int(minor)) >= _LOCAL_CLUSTER_DEFAULT_SINCE

@@ -1,8 +1,7 @@
-"""The sample policy that is published for multi-region CockroachDB on Calico, and what it comes to.
+"""Analyse the published Calico sample policy for multi-region CockroachDB as a self-test (NET-POL-018).
 
-It is meant to open two ports between regions and to close the rest. Its selectors ask one label for two values at once,
-so none of its rules can match, and what is left is the end of the tier: everything is dropped, both ways. Whoever reads
-policies must see that, so the reading of this sample is a test of the reader.
+The sample is intended to allow two ports between regions. Its selectors require two values of one label, so no rule
+matches and the tier's default deny drops all ingress and egress. A correct analysis must detect this.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ from analysis.policy.model import (
 
 REGIONS = ("us-east-1", "us-east-2", "us-west-1")
 SAMPLE_REGION = REGIONS[0]
-"""Whose pods the sample selects."""
+"""The region whose pods the sample selects."""
 
 _OTHERS = "(" + " && ".join(f'geography == "{region}"' for region in REGIONS[1:]) + ")"
 _PORTS = [26257, 8080]
@@ -56,13 +55,7 @@ SAMPLE = Policy(
 
 @dataclass(frozen=True)
 class Reading:
-    """What a policy turns out to be.
-
-    Attributes:
-        rules: how many it has.
-        dead: those that decide nothing.
-        effects: what it comes to for the pods that it selects.
-    """
+    """The number of rules in a policy, its dead rules and its net effect."""
 
     rules: int
     dead: tuple[DeadRule, ...]
@@ -70,25 +63,22 @@ class Reading:
 
     @property
     def isolates_everything(self) -> bool:
-        """Whether no rule is alive and the pods are cut off both ways, from DNS too."""
+        """Whether every rule is dead and all ingress, egress and DNS is denied."""
         return len(self.dead) == self.rules and self.effects.isolates and self.effects.dns is DnsEffect.BLOCKED
 
     @property
     def sentence(self) -> str:
-        """The reading in words."""
+        """A one-line summary."""
         effects = self.effects
-        told = f"{len(self.dead)} of {count(self.rules, 'rule')} dead"
-        told += "; ingress " + effects.ingress.value + ", egress " + effects.egress.value + ", DNS " + effects.dns.value
+        text = f"{len(self.dead)} of {count(self.rules, 'rule')} dead"
+        text += "; ingress " + effects.ingress.value + ", egress " + effects.egress.value + ", DNS " + effects.dns.value
         if self.dead:
-            told += f": {self.dead[0].explanation}"
-        return told
+            text += f": {self.dead[0].explanation}"
+        return text
 
 
 def read_sample(policy: Policy = SAMPLE) -> Reading:
-    """Reads the sample, or a policy in its place, over a small mesh of the sample's three regions.
-
-    Every region has two database pods with the label, one client and a DNS server, and the regions know each other's.
-    """
+    """Analyse a policy in three federated regions, each with two database pods, a client and a DNS server."""
     world = World(
         engine=Engine.CALICO,
         endpoints=tuple(pod for number, region in enumerate(REGIONS, 1) for pod in _pods(region, number)),
@@ -104,10 +94,10 @@ def read_sample(policy: Policy = SAMPLE) -> Reading:
 
 
 def _pods(region: str, number: int) -> tuple[Endpoint, ...]:
-    def pod(name: str, last: int, namespace: str, labels: dict[str, str], port: tuple[str, Protocol, int]) -> Endpoint:
-        address = IPv4Address(f"10.{number}.0.{last}")
+    def pod(name: str, octet: int, namespace: str, labels: dict[str, str], port: tuple[str, Protocol, int]) -> Endpoint:
+        address = IPv4Address(f"10.{number}.0.{octet}")
         return Endpoint(
-            name, EndpointKind.POD, address, region, namespace, f"node-{last}", labels=labels, ports=(port,)
+            name, EndpointKind.POD, address, region, namespace, f"node-{octet}", labels=labels, ports=(port,)
         )
 
     database = {"app": "cockroachdb", "geography": region}

@@ -1,7 +1,7 @@
-"""The fields that policy kinds have, and what may stand in them.
+"""Validate the field names and value types of network policy objects.
 
-One that a kind lacks is a mistake: one letter too few opens a rule to everybody. And an API server takes no number for
-a text: a label's value `1.10` needs quotes.
+A misspelled field may be pruned, which can leave a rule that matches everything. API servers do not coerce numbers to
+strings, so a label value such as `1.10` must be quoted.
 """
 
 from __future__ import annotations
@@ -17,26 +17,26 @@ from analysis.policy.read import CALICO_GROUPS, CILIUM_GROUP, CLUSTER_POLICY_GRO
 
 
 class Value(Enum):
-    """What stands in a field without fields of its own, as a reader calls it."""
+    """The type of a leaf field. The value is used in messages."""
 
-    TEXT = "a text"
-    NUMBER = "a whole number"
+    TEXT = "a string"
+    NUMBER = "an integer"
     AMOUNT = "a number"
-    SWITCH = "true or false"
-    NAME_OR_NUMBER = "a number or a text"
-    LABELS = "an object with texts for values"
+    SWITCH = "a boolean"
+    NAME_OR_NUMBER = "an integer or a string"
+    LABELS = "a map of strings"
     ANYTHING = "anything"
 
 
 @dataclass(frozen=True)
 class Needed:
-    """A field without which the API refuses the object."""
+    """Marks a field as required."""
 
     shape: Shape
 
 
 Shape: TypeAlias = "Mapping[str, Shape | Needed] | list[Shape] | Value"
-"""Fields of an object, what the entries of a list are, or a value."""
+"""The fields of an object, a one-element list with the item schema, or a leaf type."""
 
 Fields: TypeAlias = "Mapping[str, Shape | Needed]"
 
@@ -47,8 +47,8 @@ def _texts(names: str) -> dict[str, Shape | Needed]:
     return _all(names, Value.TEXT)
 
 
-def _all(names: str, shape: Shape | Needed) -> dict[str, Shape | Needed]:
-    return dict.fromkeys(names.split(), shape)
+def _all(names: str, schema: Shape | Needed) -> dict[str, Shape | Needed]:
+    return dict.fromkeys(names.split(), schema)
 
 
 _SELECTOR: Fields = {
@@ -128,12 +128,12 @@ _CILIUM_RULE: Fields = {
 }
 
 
-def _cilium_peers(side: str) -> dict[str, Shape | Needed]:
+def _cilium_peers(prefix: str) -> dict[str, Shape | Needed]:
     return {
-        **_all(f"{side}Endpoints {side}Requires {side}Nodes", [_SELECTOR]),
-        f"{side}CIDRSet": _CIDR_SET,
-        **_all(f"{side}CIDR {side}Entities", _TEXTS),
-        f"{side}Groups": [Value.ANYTHING],
+        **_all(f"{prefix}Endpoints {prefix}Requires {prefix}Nodes", [_SELECTOR]),
+        f"{prefix}CIDRSet": _CIDR_SET,
+        **_all(f"{prefix}CIDR {prefix}Entities", _TEXTS),
+        f"{prefix}Groups": [Value.ANYTHING],
     }
 
 
@@ -189,7 +189,7 @@ KINDS: Mapping[tuple[str, str], Fields] = {
         for version in ("v2", "v2alpha1")
     },
 }
-"""What is in the kinds, by apiVersion and kind, besides what every object has."""
+"""Kind-specific top-level fields by (apiVersion, kind)."""
 
 _EVERY_OBJECT: Fields = {
     **_texts("apiVersion kind"),
@@ -213,73 +213,70 @@ _OF_VALUES: Mapping[Value, type | tuple[type, ...]] = {
 
 
 def wrong_fields(document: Mapping[str, Any]) -> Iterator[Complaint]:
-    """Fields that the object's kind does not have, those that it lacks, and those with something else in them.
+    """Yield an issue for each unknown, missing or wrongly typed field.
 
     Raises:
-        KeyError: the kind is none that is known.
+        KeyError: the apiVersion and kind are not in `KINDS`.
     """
     kind = document["kind"]
     yield from _of_object(document, {**_EVERY_OBJECT, **KINDS[document["apiVersion"], kind]}, (), kind)
 
 
 def _of_object(value: Mapping[Any, Any], fields: Fields, path: FieldPath, kind: str) -> Iterator[Complaint]:
-    for key, inner in value.items():
-        shape, where = fields.get(key), (*path, str(key))
-        if shape is None:
-            meant = next(iter(get_close_matches(str(key), fields, 1, cutoff=0.6)), "")
-            remedy = f"{meant!r} was meant" if meant else "labels stand in matchLabels" if fields is _SELECTOR else ""
-            yield Complaint(where, f"{kind} has no field {dotted(where)}", remedy, "unknown-field")
-        elif inner is not None:
-            yield from _of_value(inner, shape.shape if isinstance(shape, Needed) else shape, where, kind)
-    for key, shape in fields.items():
-        if isinstance(shape, Needed) and value.get(key) is None:
-            yield Complaint(path, f"{dotted(path)} needs the field {key}")
+    for key, child in value.items():
+        schema, child_path = fields.get(key), (*path, str(key))
+        if schema is None:
+            closest = next(iter(get_close_matches(str(key), fields, 1, cutoff=0.6)), "")
+            remedy = f"use {closest!r}" if closest else "put labels under matchLabels" if fields is _SELECTOR else ""
+            yield Complaint(child_path, f"{kind} has no field {dotted(child_path)}", remedy, "unknown-field")
+        elif child is not None:
+            yield from _of_value(child, schema.shape if isinstance(schema, Needed) else schema, child_path, kind)
+    for key, schema in fields.items():
+        if isinstance(schema, Needed) and value.get(key) is None:
+            yield Complaint(path, f"required field {dotted((*path, key))} is missing")
 
 
-def _of_value(value: Any, shape: Shape, path: FieldPath, kind: str) -> Iterator[Complaint]:
-    if isinstance(shape, Mapping) and isinstance(value, Mapping):
-        yield from _of_object(value, shape, path, kind)
-    elif isinstance(shape, list) and isinstance(value, list):
-        for number, entry in enumerate(value):
-            yield from _of_value(entry, shape[0], (*path, number), kind)
-    elif not isinstance(shape, Value) or not _fits(value, shape):
-        yield Complaint(
-            path, f"{dotted(path)} has to be {_called(shape)}, and is {_told(value)}", _remedy(value, shape)
-        )
-    elif shape is Value.LABELS:
-        for key, inner in value.items():
-            yield from _of_value(inner, Value.TEXT, (*path, str(key)), kind)
+def _of_value(value: Any, schema: Shape, path: FieldPath, kind: str) -> Iterator[Complaint]:
+    if isinstance(schema, Mapping) and isinstance(value, Mapping):
+        yield from _of_object(value, schema, path, kind)
+    elif isinstance(schema, list) and isinstance(value, list):
+        for index, entry in enumerate(value):
+            yield from _of_value(entry, schema[0], (*path, index), kind)
+    elif not isinstance(schema, Value) or not _fits(value, schema):
+        yield Complaint(path, f"{dotted(path)} must be {_called(schema)}, got {_told(value)}", _remedy(value, schema))
+    elif schema is Value.LABELS:
+        for key, child in value.items():
+            yield from _of_value(child, Value.TEXT, (*path, str(key)), kind)
 
 
-def _fits(value: Any, shape: Value) -> bool:
-    if shape is Value.SWITCH or (isinstance(value, bool) and shape is not Value.ANYTHING):
-        return isinstance(value, bool) and shape is Value.SWITCH
-    return isinstance(value, _OF_VALUES[shape])
+def _fits(value: Any, schema: Value) -> bool:
+    if schema is Value.SWITCH or (isinstance(value, bool) and schema is not Value.ANYTHING):
+        return isinstance(value, bool) and schema is Value.SWITCH
+    return isinstance(value, _OF_VALUES[schema])
 
 
-def _called(shape: Shape) -> str:
-    return shape.value if isinstance(shape, Value) else "a list" if isinstance(shape, list) else "an object"
+def _called(schema: Shape) -> str:
+    return schema.value if isinstance(schema, Value) else "a list" if isinstance(schema, list) else "an object"
 
 
 def _told(value: Any) -> str:
-    """A value in the words of a reader."""
     match value:
         case None:
-            return "empty"
+            return "null"
         case bool():
             return str(value).lower()
         case str():
-            return f"the text {value!r}"
+            return f"the string {value!r}"
         case int() | float():
             return f"the number {value}"
     return "a list" if isinstance(value, list) else "an object" if isinstance(value, Mapping) else f"the date {value}"
 
 
-def _remedy(value: Any, shape: Shape) -> str:
-    if isinstance(shape, list):
-        return "begin it with `- `" if isinstance(value, Mapping) else f"write [{value}]" if value != "" else ""
-    if shape is Value.TEXT and value is not None and not isinstance(value, list | Mapping):
-        return "put it in quotes"
-    if shape in (Value.NUMBER, Value.AMOUNT) and isinstance(value, str) and value.isdecimal():
-        return "leave the quotes out"
+def _remedy(value: Any, schema: Shape) -> str:
+    if isinstance(schema, list):
+        return "start the item with `- `" if isinstance(value, Mapping) else f"write [{value}]" if value != "" else ""
+    if schema is Value.TEXT and value is not None and not isinstance(value, list | Mapping):
+        return "quote the value"
+    if schema in (Value.NUMBER, Value.AMOUNT) and isinstance(value, str) and value.isdecimal():
+        return "remove the quotes"
     return ""

@@ -1,4 +1,4 @@
-"""Policy kinds and fields that the evaluator does not model. Where one may apply, no decision is certain."""
+"""Detect policy kinds and fields that the evaluator does not model, and that make a decision uncertain."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _API_TYPES = {POLICY_KINDS.get((version.rpartition("/")[0], kind)): (version, ki
 
 
 def unmodelled_kinds(world: World, pod: Endpoint, direction: Direction) -> Iterator[str]:
-    """Kind and name of each unmodelled policy that may apply to a pod's traffic in one direction."""
+    """Yield "KIND NAME" for each unmodelled policy that may apply to a pod in one direction."""
     for policy in world.unmodelled:
         in_scope = policy.cluster == pod.cluster and policy.namespace in ("", pod.namespace)
         if not in_scope or pod.kind is not EndpointKind.POD:
@@ -30,16 +30,16 @@ def unmodelled_kinds(world: World, pod: Endpoint, direction: Direction) -> Itera
 
 
 def unmodelled_fields(policy: Policy) -> Iterator[FieldPath]:
-    """Paths, below `spec`, of the fields that the kind's schema lacks or that the evaluator ignores."""
+    """Yield the paths, relative to `spec`, of fields that are unknown or that the evaluator ignores."""
     version, kind = _API_TYPES[policy.kind]
     for spec in policy.specs:
-        complaints = wrong_fields({"apiVersion": version, "kind": kind, "spec": spec})
-        yield from (each.path[1:] for each in complaints if each.check == "unknown-field")
+        issues = wrong_fields({"apiVersion": version, "kind": kind, "spec": spec})
+        yield from (each.path[1:] for each in issues if each.check == "unknown-field")
         yield from _ignored(spec, ())
 
 
 def subject_may_select(spec: Mapping[str, Any], world: World, pod: Endpoint) -> bool:
-    """Whether the `subject` of a policy of the group policy.networking.k8s.io may select a pod."""
+    """Return whether the `subject` of a policy.networking.k8s.io policy may select a pod."""
     try:
         return matches(selected_pods(spec["subject"]), Identities(world).of_pod(pod))
     except (ValueError, KeyError, TypeError, AttributeError):  # an unreadable subject may select any pod
@@ -47,12 +47,12 @@ def subject_may_select(spec: Mapping[str, Any], world: World, pod: Endpoint) -> 
 
 
 def _ignored(value: Any, path: FieldPath) -> Iterator[FieldPath]:
-    """Cilium's `fromRequires` and `toRequires`, and the ClusterNetworkPolicy peers `nodes` and `domainNames`."""
+    """Find Cilium's `fromRequires` and `toRequires`, and the ClusterNetworkPolicy peers `nodes` and `domainNames`."""
     match path:
         case (_, _, "fromRequires" | "toRequires") if value:
             yield path
         case ("egress", _, "to", _, "nodes" | "domainNames"):
             yield path
         case _ if isinstance(value, Mapping | list):
-            for key, inner in value.items() if isinstance(value, Mapping) else enumerate(value):
-                yield from _ignored(inner, (*path, key))
+            for key, child in value.items() if isinstance(value, Mapping) else enumerate(value):
+                yield from _ignored(child, (*path, key))

@@ -1,7 +1,7 @@
-"""What Calico knows in one cluster: endpoints and network sets with their labels, and its policies in their order.
+"""Index the endpoints, network sets and ordered Calico policies of one cluster, and match rules against flows.
 
-A policy selects endpoints of its own cluster. Its rules also know network sets, and the endpoints of other clusters
-where clusters are federated. A packet matches a selector by its address: through whoever is known to have it.
+A policy selects local endpoints only. Rule selectors also match network sets and, with federation, remote endpoints. A
+packet matches a selector if its IP belongs to a matching resource.
 """
 
 from __future__ import annotations
@@ -37,20 +37,19 @@ Known: TypeAlias = Endpoint | HostEndpoint | NetworkSet
 
 _OWN_KINDS = {PolicyKind.GLOBAL_NETWORK_POLICY, PolicyKind.NETWORK_POLICY, PolicyKind.STAGED_GLOBAL_NETWORK_POLICY}
 DEFAULT_PLACE = 1_000_000.0
-"""The order of the tier `default`."""
 
 _BUILT_IN_TIERS = {
     TIERS["Admin"]: (1_000.0, False),
     DEFAULT_TIER: (DEFAULT_PLACE, True),
     TIERS["Baseline"]: (10_000_000.0, False),
 }
-"""Order, and whether the end of the tier drops."""
+"""(order, default action is Deny) by tier name."""
 
 _IPV4 = 4
 
 
 class Stage(Enum):
-    """Where policies of a tier act. Host endpoints have three places before or beside the normal one."""
+    """A point in the packet path where policy is enforced. All but NORMAL apply to host endpoints only."""
 
     NORMAL = "normal"
     FORWARDED = "forwarded"
@@ -60,10 +59,10 @@ class Stage(Enum):
 
 @dataclass(frozen=True)
 class TierPolicies:
-    """A tier with its policies, in the order in which they are asked.
+    """A tier and its policies in evaluation order.
 
     Attributes:
-        drops: its end drops what none of its policies decided.
+        drops: the tier's default action is Deny.
     """
 
     name: str
@@ -72,16 +71,16 @@ class TierPolicies:
 
 
 class ClusterView:
-    """One cluster's policies, and everything that gives them their meaning.
+    """The policies of one cluster and the resources that they can select.
+
+    Sets of resources are bitsets over positions in `resources`.
 
     Attributes:
-        cluster: its name.
-        known: every endpoint and network set that selectors of rules can match.
-        is_inhabited: pods are known. Manifests alone may have network sets and host endpoints, and say nothing of pods.
-        abroad: the pods of other clusters, known or not.
-        index: the labels of what is known, by its place in `known`.
-        tiers: those that have policies.
-        refused: policies that the API would not take, each with the reason.
+        known: every endpoint and network set that a rule selector can match.
+        is_inhabited: a pod inventory is available. False for manifests alone.
+        abroad: the pods of other clusters, federated or not.
+        tiers: the non-empty tiers in evaluation order.
+        refused: policies that the API server would reject, each with its error message.
     """
 
     def __init__(self, world: World, cluster: str) -> None:
@@ -101,17 +100,17 @@ class ClusterView:
                 *(network_set_labels(each, world) for each in sets),
             ]
         )
-        self._numbers = {_key(each): number for number, each in enumerate(self.known)}
+        self._numbers = {_key(each): position for position, each in enumerate(self.known)}
         first_set = len(pods) + len(hosts)
-        self._local = bits(number for number, each in enumerate(self.known[:first_set]) if each.cluster == cluster)
+        self._local = bits(position for position, each in enumerate(self.known[:first_set]) if each.cluster == cluster)
         self._by_address: defaultdict[IPv4Address, list[int]] = defaultdict(list)
-        for number, each in enumerate(self.known[:first_set]):
+        for position, each in enumerate(self.known[:first_set]):
             if isinstance(each, Endpoint):
-                self._by_address[each.address].append(number)
+                self._by_address[each.address].append(position)
             elif isinstance(each, HostEndpoint):
                 for address in each.addresses:
-                    self._by_address[address].append(number)
-        self._sets = [(addresses(each.nets), number) for number, each in enumerate(sets, first_set)]
+                    self._by_address[address].append(position)
+        self._sets = [(addresses(each.nets), position) for position, each in enumerate(sets, first_set)]
         self._at: dict[IPv4Address, int] = {}
         self._services: Mapping[tuple[str, str], Service] = {
             (each.namespace, each.name): each for each in world.services if each.cluster == cluster
@@ -130,76 +129,78 @@ class ClusterView:
                         yield convert_network_policy(policy)
                     elif policy.kind is PolicyKind.CLUSTER_NETWORK_POLICY:
                         yield convert_cluster_policy(policy)
-                except (ValueError, KeyError, TypeError, AttributeError) as error:  # of any shape a document can have
-                    reason = f"there is no {error}" if isinstance(error, KeyError) else str(error)
+                except (ValueError, KeyError, TypeError, AttributeError) as error:  # the document is not validated
+                    reason = f"required field {error} is missing" if isinstance(error, KeyError) else str(error)
                     self.refused.append((policy, reason))
 
     @cached_property
     def abroad_index(self) -> LabelIndex:
-        """The labels of the pods of other clusters, by their place in `abroad`."""
+        """The label index of `remote_pods`."""
         return LabelIndex([pod_labels(each, self._world) for each in self.abroad])
 
     def number(self, endpoint: Known) -> int | None:
-        """The place of an endpoint in `known`, None for one that policies cannot select."""
+        """Return the position of an endpoint in `resources`, or None if it is not selectable."""
         return self._numbers.get(_key(endpoint))
 
     def selected(self, policy: CalicoPolicy) -> int:
-        """The endpoints that a policy selects, as bits."""
+        """Return the bitset of endpoints that a policy selects."""
         return self.index.select(policy.selector) & self._local
 
     def at(self, address: IPv4Address) -> int:
-        """Who is known to have that address: endpoints, and network sets that it is in; as bits."""
+        """Return the bitset of endpoints and network sets that contain an IP."""
         if address not in self._at:
-            sets = (number for nets, number in self._sets if int(address) in nets)
+            sets = (position for nets, position in self._sets if int(address) in nets)
             self._at[address] = bits((*self._by_address.get(address, ()), *sets))
         return self._at[address]
 
     def with_port(self, name: str, members: int) -> Iterator[tuple[Protocol, int]]:
-        """What a port's name means on those of the members that have a port of that name."""
-        for number in numbers_of(members & self._with_port.get(name, 0)):
-            each = self.known[number]
+        """Yield the (protocol, port) of a named port on each member that defines it."""
+        for position in numbers_of(members & self._with_port.get(name, 0)):
+            each = self.known[position]
             if not isinstance(each, NetworkSet):
-                yield from ((protocol, port) for own, protocol, port in each.ports if own == name)
+                yield from ((protocol, port) for port_name, protocol, port in each.ports if port_name == name)
 
     @cached_property
     def _with_port(self) -> Mapping[str, int]:
-        numbers: defaultdict[str, list[int]] = defaultdict(list)
-        for number, each in enumerate(self.known):
+        positions: defaultdict[str, list[int]] = defaultdict(list)
+        for position, each in enumerate(self.known):
             if not isinstance(each, NetworkSet):
                 for name in dict.fromkeys(name for name, _, _ in each.ports):
-                    numbers[name].append(number)
-        return {name: bits(each) for name, each in numbers.items()}
+                    positions[name].append(position)
+        return {name: bits(each) for name, each in positions.items()}
 
     def service(self, name: tuple[str, str]) -> Service | None:
-        """The service of that namespace and name."""
+        """Look up a Service by (namespace, name)."""
         return self._services.get(name)
 
     def standing(
         self, member: int, direction: Direction, stage: Stage
     ) -> list[tuple[TierPolicies, list[CalicoPolicy]]]:
-        """The tiers that take part for an endpoint: those with a policy that selects it and has the direction."""
+        """Return the policies that apply to an endpoint, grouped by tier, in evaluation order."""
         key = member, direction, stage
         if key not in self._standing:
             policies = [each for each in self._policies_of.get(member, ()) if direction in each.types]
-            acting = [each for each in policies if _acts(each, stage)]
+            enforced = [each for each in policies if _acts(each, stage)]
             self._standing[key] = [
-                (tier, chosen) for tier in self.tiers if (chosen := [each for each in acting if each.tier == tier.name])
+                (tier, in_tier)
+                for tier in self.tiers
+                if (in_tier := [each for each in enforced if each.tier == tier.name])
             ]
         return self._standing[key]
 
     @cached_property
     def _policies_of(self) -> Mapping[int, list[CalicoPolicy]]:
-        """The policies in force of every endpoint, in order. Staged ones are never programmed."""
+        """The ordered policies of each endpoint, without staged policies, which are not enforced."""
         policies: defaultdict[int, list[CalicoPolicy]] = defaultdict(list)
         for tier in self.tiers:
             for policy in tier.policies:
                 if not policy.is_staged:
-                    for number in numbers_of(self.selected(policy)):
-                        policies[number].append(policy)
+                    for position in numbers_of(self.selected(policy)):
+                        policies[position].append(policy)
         return policies
 
     def matches(self, rule: Rule, flow: Flow) -> bool:
-        """Whether a rule matches the first packet of a connection."""
+        """Return whether a rule matches the first packet of a connection."""
         if not rule.protocols & protocol_bit(flow.protocol) or _IPV4 not in rule.families or rule.ignored:
             return False
         if rule.icmp is not None and flow.icmp_type * 256 + flow.icmp_code not in rule.icmp:
@@ -208,10 +209,10 @@ class ClusterView:
             rule.source, flow.source.address, flow.source_port, flow, by_port=False
         ) and self._side_matches(rule.destination, flow.target.address, flow.port, flow, by_port=True)
 
-    def _side_matches(self, side: Side, address: IPv4Address, port: int, flow: Flow, *, by_port: bool) -> bool:
-        peer = side.peer
+    def _side_matches(self, entity: Side, address: IPv4Address, port: int, flow: Flow, *, by_port: bool) -> bool:
+        peer = entity.peer
         members = self.at(address)
-        if int(address) not in side.nets or side.domains:
+        if int(address) not in entity.nets or entity.domains:
             return False
         if peer.known is not None:
             members &= self.index.select(peer.known)
@@ -219,17 +220,17 @@ class ClusterView:
                 return False
         if peer.excluded is not None and members & self.index.select(peer.excluded):
             return False
-        if side.service is not None and not self._serves(side.service, address, flow, by_port=by_port):
+        if entity.service is not None and not self._serves(entity.service, address, flow, by_port=by_port):
             return False
-        if side.ports is None and not side.not_ports:
+        if entity.ports is None and not entity.not_ports:
             return True
         if flow.protocol is Protocol.ICMP:
             return False
-        if port in side.not_ports.numbers or self._is_named(side.not_ports.names, members, flow.protocol, port):
+        if port in entity.not_ports.numbers or self._is_named(entity.not_ports.names, members, flow.protocol, port):
             return False
-        if side.ports is None or port in side.ports.numbers:
+        if entity.ports is None or port in entity.ports.numbers:
             return True
-        return self._is_named(side.ports.names, members, flow.protocol, port)
+        return self._is_named(entity.ports.names, members, flow.protocol, port)
 
     def _is_named(self, names: Iterable[str], members: int, protocol: Protocol, port: int) -> bool:
         return any((protocol, port) in self.with_port(name, members) for name in names)
@@ -237,8 +238,8 @@ class ClusterView:
     def _serves(self, name: tuple[str, str], address: IPv4Address, flow: Flow, *, by_port: bool) -> bool:
         service = self.service(name)
         return service is not None and any(
-            own == address and (not by_port or (protocol, port) == (flow.protocol, flow.port))
-            for own, protocol, port in service.backends
+            backend == address and (not by_port or (protocol, port) == (flow.protocol, flow.port))
+            for backend, protocol, port in service.backends
         )
 
 
@@ -259,7 +260,7 @@ def _acts(policy: CalicoPolicy, stage: Stage) -> bool:
 
 
 def tier_place(world: World, cluster: str, tier: str) -> tuple[float, bool]:
-    """The order of a tier, and whether its end drops. One whose object is not told is taken to be before `default`."""
+    """Return (order, default action is Deny). An undefined tier is assumed to precede `default`."""
     return _places(world, cluster).get(tier, (0.0, True))
 
 
@@ -272,16 +273,16 @@ def _places(world: World, cluster: str) -> dict[str, tuple[float, bool]]:
 
 
 def _tiers(world: World, cluster: str, policies: list[CalicoPolicy]) -> tuple[TierPolicies, ...]:
-    """Tiers by order and name. One that there is no object for comes last, and drops."""
-    places = _places(world, cluster)
+    """Sort tiers by order and name. An undefined tier comes last and denies by default."""
+    settings = _places(world, cluster)
     by_tier: defaultdict[str, list[CalicoPolicy]] = defaultdict(list)
     for policy in policies:
         by_tier[policy.tier].append(policy)
-    names = sorted(by_tier, key=lambda name: (name not in places, places.get(name, (inf, True))[0], name))
+    names = sorted(by_tier, key=lambda name: (name not in settings, settings.get(name, (inf, True))[0], name))
     return tuple(
         TierPolicies(
             name,
-            places.get(name, (inf, True))[1],
+            settings.get(name, (inf, True))[1],
             tuple(sorted(by_tier[name], key=lambda policy: policy.sort_key)),
         )
         for name in names

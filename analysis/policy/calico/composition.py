@@ -1,8 +1,7 @@
-"""How Calico makes one selector of several fields: a policy's own, and those of a rule's source or destination.
+"""Combine the selector fields of a Calico policy or rule into one selector.
 
-The fields of a rule that name endpoints (`selector`, `serviceAccounts`, `namespaceSelector`, `notSelector`) join into a
-condition on a known endpoint or network set. Only a `notSelector` that stands alone is a condition on the packet, and
-so lets through addresses that nobody knows.
+`selector`, `serviceAccounts`, `namespaceSelector` and `notSelector` form one condition on an endpoint or network set. A
+`notSelector` on its own negates the packet match instead, so it also matches IPs that are unknown to Calico.
 """
 
 from __future__ import annotations
@@ -18,11 +17,11 @@ from analysis.policy.selectors.terms import All, Comparison, Equal, Global, Has,
 
 @dataclass(frozen=True)
 class Peer:
-    """Which endpoints a side of a rule means.
+    """The combined selectors of a rule's source or destination.
 
     Attributes:
-        known: what an endpoint or a network set at the address must match; None for any address, known or not.
-        excluded: what nobody at the address may match.
+        known: must match an endpoint or network set with the packet's IP; None matches any IP.
+        excluded: must match no endpoint or network set with that IP.
     """
 
     known: Selector | None = None
@@ -30,45 +29,44 @@ class Peer:
 
 
 def policy_selector(spec: Mapping[str, Any], namespace: str) -> Selector:
-    """What a policy selects; `namespace` is "" for a policy of the whole cluster.
+    """Return the effective selector of a policy; `namespace` is "" for a global policy.
 
-    With a namespaceSelector `all()` means every endpoint in a namespace, in any of the fields, and likewise with a
-    serviceAccountSelector every endpoint that has an account.
+    With a namespaceSelector, `all()` matches only namespaced endpoints; with a serviceAccountSelector, only endpoints
+    that have a service account.
 
     Raises:
-        SelectorError: one of the fields is no selector.
+        SelectorError: a selector is invalid.
     """
-    own = _field(spec, "selector") or All()
-    terms = [own]
+    base = _field(spec, "selector") or All()
+    terms = [base]
     if namespace:
         terms.append(Equal(NAMESPACE, namespace))
     elif selector := _field(spec, "namespaceSelector"):
-        terms = [_in_place_of_all(each, Has(NAMESPACE)) for each in (own, _prefixed(selector, NAMESPACE_PREFIX))]
+        terms = [_in_place_of_all(each, Has(NAMESPACE)) for each in (base, _prefixed(selector, NAMESPACE_PREFIX))]
     if selector := _field(spec, "serviceAccountSelector"):
         account = _in_place_of_all(_prefixed(selector, ACCOUNT_PREFIX), Has(SERVICE_ACCOUNT))
         terms = [*(_in_place_of_all(each, Has(SERVICE_ACCOUNT)) for each in terms), account]
     return both(*terms)
 
 
-def rule_peer(side: Mapping[str, Any], namespace: str) -> Peer:
-    """Which endpoints a rule's `source` or `destination` means, in a policy of that namespace ("" for a global one).
+def rule_peer(entity: Mapping[str, Any], namespace: str) -> Peer:
+    """Return the effective selectors of a rule's `source` or `destination`; `namespace` is "" for a global policy.
 
-    A rule of a namespaced policy keeps to its own namespace as soon as it names endpoints at all, unless a
-    namespaceSelector says otherwise.
+    In a namespaced policy, selectors are scoped to that namespace unless the rule has a namespaceSelector.
 
     Raises:
-        SelectorError: one of the fields is no selector.
+        SelectorError: a selector is invalid.
     """
-    accounts: Mapping[str, Any] = side.get("serviceAccounts") or {}
+    accounts: Mapping[str, Any] = entity.get("serviceAccounts") or {}
     terms: list[Selector] = []
     if names := accounts.get("names"):
         terms.append(In(SERVICE_ACCOUNT, frozenset(names)))
     if selector := _field(accounts, "selector"):
         terms.append(_prefixed(selector, ACCOUNT_PREFIX))
-    if selector := _field(side, "selector"):
+    if selector := _field(entity, "selector"):
         terms.append(selector)
-    excluded = _field(side, "notSelector")
-    if selector := _field(side, "namespaceSelector"):
+    excluded = _field(entity, "notSelector")
+    if selector := _field(entity, "namespaceSelector"):
         terms.append(_of_namespaces(selector))
     elif namespace and (terms or excluded):
         terms.append(Equal(NAMESPACE, namespace))
@@ -83,27 +81,27 @@ def _field(fields: Mapping[str, Any], name: str) -> Selector | None:
 
 
 def _of_namespaces(selector: Selector) -> Selector:
-    """A rule's namespaceSelector, where `all()` means inside and `global()` outside of namespaces."""
+    """Translate a rule's namespaceSelector: `all()` matches namespaced resources, `global()` all others."""
 
-    def change(test: Selector) -> Selector:
-        return Not(Has(NAMESPACE)) if isinstance(test, Global) else test
+    def rewrite(leaf: Selector) -> Selector:
+        return Not(Has(NAMESPACE)) if isinstance(leaf, Global) else leaf
 
-    return _in_place_of_all(_prefixed(selector, NAMESPACE_PREFIX), Has(NAMESPACE)).rewritten(change)
+    return _in_place_of_all(_prefixed(selector, NAMESPACE_PREFIX), Has(NAMESPACE)).rewritten(rewrite)
 
 
-def _in_place_of_all(selector: Selector, meaning: Selector) -> Selector:
-    return selector.rewritten(lambda test: meaning if isinstance(test, All) else test)
+def _in_place_of_all(selector: Selector, replacement: Selector) -> Selector:
+    return selector.rewritten(lambda leaf: replacement if isinstance(leaf, All) else leaf)
 
 
 def _prefixed(selector: Selector, prefix: str) -> Selector:
-    def change(test: Selector) -> Selector:
-        match test:
-            case Comparison(key, text):
-                return type(test)(prefix + key, text)
-            case Membership(key, texts):
-                return type(test)(prefix + key, texts)
+    def rewrite(leaf: Selector) -> Selector:
+        match leaf:
+            case Comparison(key, value):
+                return type(leaf)(prefix + key, value)
+            case Membership(key, values):
+                return type(leaf)(prefix + key, values)
             case Has(key):
                 return Has(prefix + key)
-        return test
+        return leaf
 
-    return selector.rewritten(change)
+    return selector.rewritten(rewrite)

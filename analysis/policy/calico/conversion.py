@@ -1,8 +1,7 @@
-"""Policies of Kubernetes as Calico takes them in.
+"""Convert Kubernetes NetworkPolicy and ClusterNetworkPolicy to Calico policies.
 
-NetworkPolicy stands at order 1000 of the tier `default`, ClusterNetworkPolicy in `kube-admin` and `kube-baseline`. One
-rule of Kubernetes becomes one of Calico for each peer and each protocol; all of them keep the name of that rule.
-Isolation is nothing of its own in Calico: it is the end of the tier.
+NetworkPolicy gets order 1000 in the `default` tier, whose default action provides isolation. ClusterNetworkPolicy goes
+to `kube-admin` or `kube-baseline`. A rule expands to one Calico rule per peer and protocol, all with the same name.
 """
 
 from __future__ import annotations
@@ -28,10 +27,10 @@ _SIDES = {Direction.INGRESS: "source", Direction.EGRESS: "destination"}
 
 
 def convert_network_policy(policy: Policy) -> CalicoPolicy:
-    """A NetworkPolicy of Kubernetes.
+    """Convert a Kubernetes NetworkPolicy.
 
     Raises:
-        ValueError: it says what the API would refuse.
+        ValueError: the policy is invalid.
     """
     spec = policy.specs[0]
     types = spec.get("policyTypes") or ["Ingress", *(["Egress"] if spec.get("egress") else [])]
@@ -44,9 +43,9 @@ def convert_network_policy(policy: Policy) -> CalicoPolicy:
         rules={
             direction: tuple(
                 rule
-                for number, fields in enumerate(spec.get(direction.value) or ())
+                for index, fields in enumerate(spec.get(direction.value) or ())
                 for rule in _rules(
-                    f"{policy.path}/{direction.value}/{number}",
+                    f"{policy.path}/{direction.value}/{index}",
                     direction,
                     policy.namespace,
                     "Allow",
@@ -60,10 +59,10 @@ def convert_network_policy(policy: Policy) -> CalicoPolicy:
 
 
 def convert_cluster_policy(policy: Policy) -> CalicoPolicy:
-    """A ClusterNetworkPolicy of Kubernetes (v1alpha2), which acts in the directions that it has rules for.
+    """Convert a ClusterNetworkPolicy (v1alpha2). It applies only in the directions that have rules.
 
     Raises:
-        ValueError: it says what the API would refuse.
+        ValueError: the policy is invalid.
     """
     spec = policy.specs[0]
     return CalicoPolicy(
@@ -75,8 +74,8 @@ def convert_cluster_policy(policy: Policy) -> CalicoPolicy:
         rules={
             direction: tuple(
                 rule
-                for number, fields in enumerate(spec.get(direction.value) or ())
-                for rule in _cluster_rules(f"{policy.path}/{direction.value}/{number}", direction, fields)
+                for index, fields in enumerate(spec.get(direction.value) or ())
+                for rule in _cluster_rules(f"{policy.path}/{direction.value}/{index}", direction, fields)
             )
             for direction in Direction
         },
@@ -91,7 +90,7 @@ def _rules(
     peers: list[dict[str, Any]],
     ports: list[dict[str, Any]],
 ) -> Iterator[Rule]:
-    """One rule for each peer and each protocol; an empty list leaves that open."""
+    """Yield one rule per peer and protocol; an empty list matches all."""
     for peer, port in product(peers or [{}], ports or [{}]):
         fields: dict[str, Any] = {"action": action, _SIDES[direction]: peer}
         if port:
@@ -101,7 +100,7 @@ def _rules(
 
 
 def _cluster_rules(name: str, direction: Direction, fields: Mapping[str, Any]) -> Iterator[Rule]:
-    """A peer of a sort that is not known here lets nobody in, and makes of any other action a denial of everybody."""
+    """Fail closed on an unknown peer type: Accept ignores the peer, Deny and Pass deny all peers."""
     action = _ACTIONS[fields["action"]]
     items = fields.get(_PEER_FIELDS[direction]) or []
     known = [peer for peer in items if _KNOWN_PEERS.intersection(peer)]
@@ -125,14 +124,14 @@ def _cluster_peer(peer: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _workloads(fields: Mapping[str, Any]) -> dict[str, Any]:
-    """Pods by their own labels, by their namespace's, or both; `namespaces` and `pods` are ClusterNetworkPolicy's."""
+    """Convert pod and namespace selectors, including ClusterNetworkPolicy's `namespaces` and `pods`."""
     if "namespaces" in fields:
         return {"selector": _pods(None), "namespaceSelector": _namespaces(fields["namespaces"])}
     fields = fields.get("pods", fields)
-    side = {"selector": _pods(fields.get("podSelector"))}
+    entity = {"selector": _pods(fields.get("podSelector"))}
     if fields.get("namespaceSelector") is not None:
-        side["namespaceSelector"] = _namespaces(fields["namespaceSelector"])
-    return side
+        entity["namespaceSelector"] = _namespaces(fields["namespaceSelector"])
+    return entity
 
 
 def _pods(selector: Mapping[str, Any] | None) -> str:
@@ -159,11 +158,11 @@ def _terms(selector: Mapping[str, Any] | None) -> Iterator[Selector]:
             case "DoesNotExist":
                 yield Not(Has(key))
             case operator:
-                raise ValueError(f"{operator!r} is no operator; it is In, NotIn, Exists or DoesNotExist")
+                raise ValueError(f"invalid operator {operator!r}: expected In, NotIn, Exists or DoesNotExist")
 
 
 def _ports(items: Any) -> Iterator[dict[str, Any]]:
-    """The ports of each protocol; None of them named means all of it."""
+    """Group ports by protocol; an entry without a port matches all ports."""
     by_protocol: defaultdict[str, list[Any]] = defaultdict(list)
     for item in items:
         port, last = item.get("port"), item.get("endPort")
@@ -177,8 +176,14 @@ def _cluster_ports(items: Any) -> Iterator[dict[str, Any]]:
         for protocol in ("tcp", "udp", "sctp"):
             if protocol in item:
                 port = (item[protocol] or {}).get("destinationPort") or {}
-                span = port.get("range")
-                ports = [f"{span['start']}:{span['end']}"] if span else [port["number"]] if "number" in port else []
+                port_range = port.get("range")
+                ports = (
+                    [f"{port_range['start']}:{port_range['end']}"]
+                    if port_range
+                    else [port["number"]]
+                    if "number" in port
+                    else []
+                )
                 yield {"protocol": protocol.upper(), "ports": ports}
         if name := item.get("destinationNamedPort"):
             yield {"protocol": None, "ports": [name]}

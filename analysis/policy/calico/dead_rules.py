@@ -1,4 +1,4 @@
-"""Rules of Calico's policies that never decide anything, and why, from what can never be to what merely is not now."""
+"""Find Calico rules that never match: contradictory, shadowed, or without a matching endpoint."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ from analysis.policy.selectors.conflict import conflict
 from analysis.policy.selectors.satisfiable import satisfiable, satisfiable_by_objects, satisfiable_by_subjects
 from analysis.policy.selectors.terms import Selector
 
-_NO_SUCH_LABELS = "the labels that Calico itself gives to pods, network sets and host endpoints rule it out"
+_NO_SUCH_LABELS = "conflicts with the labels that Calico sets automatically"
 
 
 def dead_rules_of_calico(world: World, engine: CalicoEngine | None = None) -> tuple[DeadRule, ...]:
-    """The dead rules of a Calico world, cluster by cluster and in the order in which they are asked.
+    """Return the dead rules of each cluster in evaluation order.
 
-    A policy that acts on nothing as a whole is told once, under its own name. What depends on the endpoints that there
-    are today is told only of a cluster that has any.
+    A policy that applies to nothing is reported once, under its own path. Reasons that depend on existing endpoints are
+    reported only for clusters with known pods.
     """
     engine = engine or CalicoEngine(world)
     return tuple(
@@ -42,12 +42,12 @@ def dead_rules_of_calico(world: World, engine: CalicoEngine | None = None) -> tu
 
 
 def clusters(world: World) -> tuple[str, ...]:
-    """The clusters that have policies."""
+    """Return the clusters that have policies."""
     return tuple(dict.fromkeys(policy.cluster for policy in world.policies))
 
 
 class DeadRules:
-    """The dead rules of one cluster."""
+    """Finds the dead rules of one cluster."""
 
     def __init__(self, view: ClusterView, world: World) -> None:
         self._view = view
@@ -56,35 +56,37 @@ class DeadRules:
         self._shadows = Shadows(view)
 
     def found(self) -> Iterator[DeadRule]:
-        """Them, tier by tier. One rule of Kubernetes is dead when all are that Calico makes of it."""
-        for refused, reason in self._view.refused:
-            yield DeadRule(refused.path, "refused", explanation=f"the API would not take this policy: {reason}")
+        """Yield the dead rules. A Kubernetes rule is dead only if all Calico rules that it expands to are."""
+        for invalid, reason in self._view.refused:
+            yield DeadRule(invalid.path, "invalid", explanation=f"invalid policy: {reason}")
         for tier in self._view.tiers:
             for policy in tier.policies:
-                if whole := self._dead_policy(policy):
-                    yield whole
+                if dead_policy := self._dead_policy(policy):
+                    yield dead_policy
                     continue
                 for direction in Direction:
-                    verdicts: dict[str, list[DeadRule | None]] = {}
+                    by_name: dict[str, list[DeadRule | None]] = {}
                     for rule in policy.rules[direction]:
-                        verdicts.setdefault(rule.name, []).append(self._dead(policy, rule))
-                    for of_rule in verdicts.values():
-                        dead = [each for each in of_rule if each]
-                        if len(dead) == len(of_rule):
+                        by_name.setdefault(rule.name, []).append(self._dead(policy, rule))
+                    for expanded in by_name.values():
+                        dead = [each for each in expanded if each]
+                        if len(dead) == len(expanded):
                             yield dead[0]
 
     def _dead_policy(self, policy: CalicoPolicy) -> DeadRule | None:
         path = policy.policy.path
         if policy.is_staged:
-            return DeadRule(path, "staged-not-enforced", explanation="a staged policy is shown and never enforced")
-        if why := _impossible(policy.selector):
-            return DeadRule(path, "unsatisfiable-selector", explanation=f"it can never select anything: {why}")
+            return DeadRule(path, "staged-not-enforced", explanation="staged policies are not enforced")
+        if reason := _impossible(policy.selector):
+            return DeadRule(
+                path, "unsatisfiable-selector", explanation=f"the policy selector is unsatisfiable: {reason}"
+            )
         if satisfiable_by_subjects(policy.selector) is False:
-            why = "the labels that Calico itself gives to pods and host endpoints rule it out"
-            return DeadRule(path, "unsatisfiable-by-implicit-labels", explanation=f"it selects nothing: {why}")
+            reason = f"the policy selector {_NO_SUCH_LABELS}"
+            return DeadRule(path, "unsatisfiable-by-implicit-labels", explanation=reason)
         if self._inhabited and not self._view.selected(policy):
-            why = why_nobody(self._view, self._world, policy.selector, subjects=True)
-            return DeadRule(path, "selects-no-endpoints", explanation=f"it selects no endpoint of its cluster: {why}")
+            reason = why_nobody(self._view, self._world, policy.selector, subjects=True)
+            return DeadRule(path, "selects-no-endpoints", explanation=f"the policy selects no endpoint: {reason}")
         return None
 
     def _dead(self, policy: CalicoPolicy, rule: Rule) -> DeadRule | None:
@@ -95,7 +97,7 @@ class DeadRules:
             return DeadRule(
                 rule.name,
                 "direction-not-in-types",
-                explanation=f"the policy's types are {types} alone, so its {rule.direction.value} rules are not asked",
+                explanation=f"{rule.direction.value} rules are ignored because `types` lists only {types}",
             )
         if self._inhabited and (dead := self._without_match(policy, rule)):
             return dead
@@ -104,78 +106,64 @@ class DeadRules:
                 rule.name,
                 "shadowed",
                 by=", ".join(shadows),
-                explanation=f"whatever it matches has been decided before, by {listed(shadows)}",
+                explanation=f"shadowed by {listed(shadows)}",
             )
         return None
 
     def _without_match(self, policy: CalicoPolicy, rule: Rule) -> DeadRule | None:
-        """Rules that match nothing as things are today."""
-        sides = {True: (rule.destination, "destination"), False: (rule.source, "source")}
-        for towards, (side, name) in sides.items():
-            policed = towards is (rule.direction is Direction.INGRESS)
-            members = self._view.selected(policy) if policed else self._view.index.everything
-            if side.peer.known is not None:
-                members &= self._view.index.select(side.peer.known)
+        """Report a rule that matches no existing endpoint or named port."""
+        entities = {True: (rule.destination, "destination"), False: (rule.source, "source")}
+        for is_destination, (entity, name) in entities.items():
+            is_subject = is_destination is (rule.direction is Direction.INGRESS)
+            members = self._view.selected(policy) if is_subject else self._view.index.everything
+            if entity.peer.known is not None:
+                members &= self._view.index.select(entity.peer.known)
                 if not members:
-                    why = why_nobody(self._view, self._world, side.peer.known, subjects=policed)
-                    return DeadRule(rule.name, "no-matching-peers", explanation=f"its {name} is nobody: {why}")
-            if why := self._undefined_ports(rule, side, members):
-                return DeadRule(rule.name, "named-port-undefined", explanation=why)
+                    reason = why_nobody(self._view, self._world, entity.peer.known, subjects=is_subject)
+                    return DeadRule(rule.name, "no-matching-peers", explanation=f"the {name} matches nothing: {reason}")
+            if reason := self._undefined_ports(rule, entity, members):
+                return DeadRule(rule.name, "named-port-undefined", explanation=reason)
         return None
 
-    def _undefined_ports(self, rule: Rule, side: Side, members: int) -> str:
-        """Why the names of ports mean none; "" where one of them does, or a number stands beside them."""
-        if side.ports is None or side.ports.numbers or not side.ports.names:
+    def _undefined_ports(self, rule: Rule, entity: Side, members: int) -> str:
+        """Return an explanation if the entity has only named ports and none resolves, else ""."""
+        if entity.ports is None or entity.ports.numbers or not entity.ports.names:
             return ""
-        for name in side.ports.names:
+        for name in entity.ports.names:
             if any(rule.protocols & protocol_bit(protocol) for protocol, _ in self._view.with_port(name, members)):
                 return ""
-        names = listed([f'"{name}"' for name in sorted(side.ports.names)])
-        of = _protocol_names(rule.protocols)
-        return f"no endpoint that it could match has {of}port that is called {names}"
+        names = listed([f'"{name}"' for name in sorted(entity.ports.names)])
+        return f"no matching endpoint has {_protocol_names(rule.protocols)}port named {names}"
 
 
 def _contradiction(rule: Rule) -> DeadRule | None:
-    """What within the rule itself rules everything out."""
-    for side, name in ((rule.source, "source"), (rule.destination, "destination")):
-        known = side.peer.known
-        if known is not None:
-            if why := _impossible(known):
-                return DeadRule(rule.name, "unsatisfiable-selector", explanation=f"its {name} is nobody, ever: {why}")
-            if satisfiable_by_objects(known) is False:
-                why = f"{_NO_SUCH_LABELS}; only a label of that name put there by hand could match"
-                return DeadRule(
-                    rule.name, "unsatisfiable-by-implicit-labels", explanation=f"its {name} is nobody: {why}"
-                )
-        if side.ports is None and not side.numbers:
-            return DeadRule(rule.name, "contradictory-ports", explanation=f"notPorts of its {name} leave no port")
-        if side.ports is not None and not side.ports.names and not side.numbers:
-            return DeadRule(
-                rule.name, "contradictory-ports", explanation=f"every port of its {name} is in notPorts as well"
-            )
-        if not side.nets and 4 in rule.families:
-            return DeadRule(
-                rule.name,
-                "contradictory-nets",
-                explanation=f"every address of nets of its {name} is in notNets as well",
-            )
+    """Report a rule whose own fields exclude every packet."""
+    for entity, name in ((rule.source, "source"), (rule.destination, "destination")):
+        selector = entity.peer.known
+        if selector is not None:
+            if reason := _impossible(selector):
+                reason = f"the {name} selector is unsatisfiable: {reason}"
+                return DeadRule(rule.name, "unsatisfiable-selector", explanation=reason)
+            if satisfiable_by_objects(selector) is False:
+                reason = f"the {name} selector {_NO_SUCH_LABELS}; only a manually labelled resource could match"
+                return DeadRule(rule.name, "unsatisfiable-by-implicit-labels", explanation=reason)
+        if entity.ports is None and not entity.numbers:
+            return DeadRule(rule.name, "contradictory-ports", explanation=f"{name}.notPorts excludes every port")
+        if entity.ports is not None and not entity.ports.names and not entity.numbers:
+            return DeadRule(rule.name, "contradictory-ports", explanation=f"{name}.notPorts covers all of {name}.ports")
+        if not entity.nets and 4 in rule.families:
+            return DeadRule(rule.name, "contradictory-nets", explanation=f"{name}.notNets excludes every matching IP")
     if rule.ignored:
-        return DeadRule(
-            rule.name, "contradictory-nets", explanation="its notNets cover every address: Felix leaves such a rule out"
-        )
+        return DeadRule(rule.name, "contradictory-nets", explanation="Felix ignores a rule with a /0 CIDR in notNets")
     if not rule.protocols or (rule.icmp is not None and not rule.icmp):
-        return DeadRule(
-            rule.name, "contradictory-protocol", explanation="what it asks of the protocol is what it excludes as well"
-        )
+        return DeadRule(rule.name, "contradictory-protocol", explanation="notProtocol or notICMP excludes every packet")
     if not rule.families:
-        return DeadRule(
-            rule.name, "contradictory-ip-version", explanation="parts of it are for IPv4 and others for IPv6 alone"
-        )
+        return DeadRule(rule.name, "contradictory-ip-version", explanation="the rule mixes IPv4 and IPv6 criteria")
     return None
 
 
 def _impossible(selector: Selector) -> str:
-    """Why no labels whatever satisfy it; "" when some do, or it was not decided."""
+    """Explain why a selector is unsatisfiable; "" if it is satisfiable or undecided."""
     return conflict(selector) if satisfiable(selector) is False else ""
 
 

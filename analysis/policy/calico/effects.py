@@ -1,4 +1,4 @@
-"""What a cluster's Calico policies come to: how much they leave of the traffic of the pods that they select."""
+"""Summarize the net effect of a cluster's Calico policies on ingress, egress and DNS."""
 
 from __future__ import annotations
 
@@ -18,31 +18,31 @@ DNS_LABEL = ("k8s-app", "kube-dns")
 
 
 class Effect(str, Enum):
-    """Of policies on one direction of the traffic of those whom they select."""
+    """The effect of policies on one traffic direction of the selected pods."""
 
     UNCHANGED = "unchanged"
-    """No policy speaks of it."""
+    """No policy applies."""
 
     RESTRICTED = "restricted"
-    """Some of it gets through, by rules."""
+    """Some traffic is allowed."""
 
     DENY_ALL = "deny-all"
-    """No rule that is alive lets anything through, and the end of the tier drops."""
+    """No effective rule allows traffic, and the tier denies by default."""
 
 
 class DnsEffect(str, Enum):
-    """Whether the selected pods can ask the DNS servers of their own cluster, over UDP."""
+    """Whether the selected pods can reach their cluster's DNS servers over UDP."""
 
     OPEN = "open"
-    PARTLY = "partly"
+    PARTLY = "partial"
     BLOCKED = "blocked"
     UNKNOWN = "unknown"
-    """No DNS server is known, or nobody is selected."""
+    """No DNS server is known, or no pod is selected."""
 
 
 @dataclass(frozen=True)
 class Effects:
-    """What policies come to for the pods that they select."""
+    """The net effect of policies on the selected pods."""
 
     ingress: Effect
     egress: Effect
@@ -50,12 +50,12 @@ class Effects:
 
     @property
     def isolates(self) -> bool:
-        """Whether the pods are cut off from everything, both ways."""
+        """Whether all ingress and egress is denied."""
         return self.ingress is Effect.DENY_ALL and self.egress is Effect.DENY_ALL
 
 
 def effects_of(world: World, cluster: str) -> Effects:
-    """What the policies of a cluster come to for all pods that any of them selects."""
+    """Return the net effect on the pods that any policy of the cluster selects."""
     engine = CalicoEngine(world)
     view = engine.view(cluster)
     dead = {each.rule for each in dead_rules_of_calico(world, engine) if each.cluster == cluster}
@@ -75,10 +75,10 @@ def _effect(view: ClusterView, direction: Direction, dead: Collection[str]) -> E
             members = view.selected(policy)
             selected |= members
             dropped |= members if tier.drops else 0
-            opens = any(
+            allows = any(
                 rule.action in (Action.ALLOW, Action.PASS) and rule.name not in dead for rule in policy.rules[direction]
             )
-            if members and opens:
+            if members and allows:
                 return Effect.RESTRICTED
     if not selected:
         return Effect.UNCHANGED
@@ -93,19 +93,19 @@ def _dns(engine: CalicoEngine, view: ClusterView) -> DnsEffect:
     for tier in view.tiers:
         for policy in tier.policies:
             selected |= view.selected(policy)
-    answers = {
+    outcomes = {
         all(engine.end(Flow(pod, server, Protocol.UDP, DNS_PORT), direction).allowed for direction in Direction)
         for pod in _pods(view, selected)
         for server in servers
         if pod is not server
     }
-    if not answers:
+    if not outcomes:
         return DnsEffect.UNKNOWN
-    if len(answers) > 1:
+    if len(outcomes) > 1:
         return DnsEffect.PARTLY
-    return DnsEffect.OPEN if answers == {True} else DnsEffect.BLOCKED
+    return DnsEffect.OPEN if outcomes == {True} else DnsEffect.BLOCKED
 
 
 def _pods(view: ClusterView, members: int) -> list[Endpoint]:
-    known = (view.known[number] for number in numbers_of(members))
-    return [each for each in known if isinstance(each, Endpoint) and each.kind is EndpointKind.POD]
+    resources = (view.known[number] for number in numbers_of(members))
+    return [each for each in resources if isinstance(each, Endpoint) and each.kind is EndpointKind.POD]

@@ -1,8 +1,7 @@
-"""Sets of packets, and what is left of one when others are taken away.
+"""Represent the packets that a Calico rule matches as sets that can be subtracted.
 
-A rule matches a product of independent conditions: who is policed, which protocol, which addresses and ports, which
-labels. Taking one product from another leaves a union of products, one for each condition. Where a difference cannot be
-told exactly it is told too large: what seems to be left may be nothing, what seems to be nothing is nothing.
+A rule matches a Cartesian product of dimensions: selected endpoints, protocol, addresses, ports and labels. Subtracting
+two products gives a union of products. Differences are over-approximated, so an empty result is always exact.
 """
 
 from __future__ import annotations
@@ -19,16 +18,16 @@ from analysis.policy.sets.ports import ALL_PORTS, EVERY_PORT, Ports
 
 
 class Space(Protocol):
-    """One condition: what it lets through."""
+    """The set of values that a rule matches in one dimension."""
 
     def minus(self, other: Any) -> Space | None:
-        """What of it the other does not let through, too much rather than too little; None when that is nothing."""
+        """Return a superset of the difference, or None if it is empty."""
 
     def apart(self, other: Any) -> bool:
-        """Whether the two surely have nothing in common."""
+        """Return True only if the sets are provably disjoint."""
 
     def one(self) -> Space:
-        """As little of it as can be told apart."""
+        """Return the smallest representable subset."""
 
 
 Product: TypeAlias = tuple[Space, ...]
@@ -36,74 +35,73 @@ Product: TypeAlias = tuple[Space, ...]
 
 @dataclass(frozen=True)
 class Bits:
-    """A set of small numbers, as bits."""
+    """A bitset of small integers."""
 
     value: int
 
     def minus(self, other: Bits) -> Bits | None:
-        """What the other has not."""
+        """Return the difference, or None if it is empty."""
         rest = self.value & ~other.value
         return Bits(rest) if rest else None
 
     def apart(self, other: Bits) -> bool:
-        """Whether no number is in both."""
+        """Return whether the sets are disjoint."""
         return not self.value & other.value
 
     def one(self) -> Bits:
-        """Its lowest number."""
+        """Return the lowest member."""
         return Bits(self.value & -self.value)
 
 
 @dataclass(frozen=True)
 class Numbers:
-    """A set of numbers, as intervals."""
+    """An interval set of integers."""
 
     value: IntervalSet
 
     def minus(self, other: Numbers) -> Numbers | None:
-        """What the other has not."""
+        """Return the difference, or None if it is empty."""
         rest = self.value - other.value
         return Numbers(rest) if rest else None
 
     def apart(self, other: Numbers) -> bool:
-        """Whether no number is in both."""
+        """Return whether the sets are disjoint."""
         return not self.value & other.value
 
     def one(self) -> Numbers:
-        """Its lowest number."""
+        """Return the lowest member."""
         return Numbers(self.value.lowest)
 
 
 @dataclass(frozen=True)
 class PortChoice:
-    """Ports by number and by name. A name may mean any number, and another one on every pod."""
+    """Numeric and named ports. A name can resolve to a different number on each pod."""
 
     value: Ports
 
     def minus(self, other: PortChoice) -> PortChoice | None:
-        """What the other surely has not."""
+        """Return a superset of the difference, or None if it is empty."""
         names = frozenset() if other.value.numbers == ALL_PORTS else self.value.names - other.value.names
         rest = Ports(self.value.numbers - other.value.numbers, names)
         return PortChoice(rest) if rest else None
 
     def apart(self, other: PortChoice) -> bool:
-        """Whether no number is in both, where names do not leave that open."""
+        """Return whether the numbers are disjoint and neither set has named ports."""
         return not (self.value.names or other.value.names or self.value.numbers & other.value.numbers)
 
     def one(self) -> PortChoice:
-        """Its lowest number, else one of its names."""
+        """Return the lowest number, or else the first name."""
         numbers, names = self.value.numbers, self.value.names
         return PortChoice(Ports(numbers.lowest) if numbers else Ports(names=frozenset(sorted(names)[:1])))
 
 
 @dataclass(frozen=True)
 class Bearers:
-    """Addresses by the labels of who is known there.
+    """IP addresses, described by the labels of the resources that own them.
 
     Attributes:
-        known: what one who is known there matches.
-        unknown: addresses of nobody known are among them.
-        today: the bits of those who match now: where these tell two sets apart, nothing needs to be proven.
+        unknown: the set includes addresses that belong to no known resource.
+        today: bitset of the existing resources that match. A witness among them saves a satisfiability check.
     """
 
     known: Selector
@@ -111,47 +109,47 @@ class Bearers:
     today: int = 0
 
     def minus(self, other: Bearers) -> Bearers | None:
-        """Those that the other does not mean."""
+        """Return a superset of the difference, or None if it is empty."""
         unknown = self.unknown and not other.unknown
         if isinstance(other.known, All):
             return Bearers(Not(other.known), unknown) if unknown else None
-        left = Bearers(And((self.known, Not(other.known))), unknown, self.today & ~other.today)
-        if unknown or left.today or satisfiable_by_objects(left.known) is not False:
-            return self if self.apart(other) else left
+        rest = Bearers(And((self.known, Not(other.known))), unknown, self.today & ~other.today)
+        if unknown or rest.today or satisfiable_by_objects(rest.known) is not False:
+            return self if self.apart(other) else rest
         return None
 
     def apart(self, other: Bearers) -> bool:
-        """Whether nobody can be meant by both."""
+        """Return whether no address can be in both sets."""
         if (self.unknown and other.unknown) or self.today & other.today:
             return False
         return satisfiable_by_objects(And((self.known, other.known))) is False
 
     def one(self) -> Bearers:
-        """All of it."""
+        """Return the set itself, which cannot be split."""
         return self
 
 
 @dataclass(frozen=True)
 class Conditions:
-    """Further conditions that can only be told apart by their names: the more of them, the less passes."""
+    """A conjunction of opaque match criteria, compared by name only."""
 
     names: frozenset[str] = frozenset()
 
     def minus(self, other: Conditions) -> Conditions | None:
-        """Nothing, when the other asks for no more than this one does."""
+        """Return None if these criteria imply the other's, else the unchanged set."""
         return None if other.names <= self.names else self
 
     def apart(self, other: Conditions) -> bool:
-        """Never for sure."""
+        """Return False: opaque criteria are never provably disjoint."""
         return False
 
     def one(self) -> Conditions:
-        """All of it."""
+        """Return the set itself, which cannot be split."""
         return self
 
 
 def product_of(rule: Rule, subjects: Space, index: LabelIndex) -> Product:
-    """All that a rule matches, for those endpoints."""
+    """Return the packets that a rule matches on the given endpoints, for any possible peer."""
     return (
         subjects,
         _bearers(rule.source, index),
@@ -161,24 +159,24 @@ def product_of(rule: Rule, subjects: Space, index: LabelIndex) -> Product:
 
 
 def product_of_today(rule: Rule, subjects: Space, index: LabelIndex) -> Product:
-    """The same over those who are known today and one more who is not: quick to reckon with, and no proof for later."""
+    """Return the same set for existing peers and one unknown address only: fast, but not valid for future peers."""
     return subjects, _members(rule.source, index), _members(rule.destination, index), *_of_packet(rule)
 
 
 def within(product: Product, other: Product) -> bool:
-    """Whether nothing of a product is left when the other is taken away."""
-    return all(mine.minus(its) is None for mine, its in zip(product, other, strict=True))
+    """Return whether `product` is a subset of `other`."""
+    return all(left.minus(right) is None for left, right in zip(product, other, strict=True))
 
 
 def difference(product: Product, other: Product) -> list[Product]:
-    """What is left of a product: the product itself where the two have nothing in common."""
+    """Return `product` minus `other` as a union of products."""
     parts: list[Product] = []
-    for place, (mine, its) in enumerate(zip(product, other, strict=True)):
-        rest = mine.minus(its)
-        if rest == mine:  # nothing in common, so all of it is left
+    for index, (left, right) in enumerate(zip(product, other, strict=True)):
+        rest = left.minus(right)
+        if rest == left:  # disjoint
             return [product]
         if rest is not None:
-            parts.append((*product[:place], rest, *product[place + 1 :]))
+            parts.append((*product[:index], rest, *product[index + 1 :]))
     return parts
 
 
@@ -194,28 +192,30 @@ def _of_packet(rule: Rule) -> Product:
     )
 
 
-def _ports(side: Side) -> Ports:
-    ports = side.ports or EVERY_PORT
-    return Ports(side.numbers, ports.names) if side.not_ports else ports
+def _ports(entity: Side) -> Ports:
+    ports = entity.ports or EVERY_PORT
+    return Ports(entity.numbers, ports.names) if entity.not_ports else ports
 
 
-def _bearers(side: Side, index: LabelIndex) -> Bearers:
-    known = side.peer.known
-    return Bearers(All(), True, index.everything) if known is None else Bearers(known, today=index.select(known))
+def _bearers(entity: Side, index: LabelIndex) -> Bearers:
+    selector = entity.peer.known
+    return (
+        Bearers(All(), True, index.everything) if selector is None else Bearers(selector, today=index.select(selector))
+    )
 
 
-def _members(side: Side, index: LabelIndex) -> Bits:
-    nobody = index.everything + 1
-    return Bits(index.everything | nobody if side.peer.known is None else index.select(side.peer.known))
+def _members(entity: Side, index: LabelIndex) -> Bits:
+    unknown_bit = index.everything + 1
+    return Bits(index.everything | unknown_bit if entity.peer.known is None else index.select(entity.peer.known))
 
 
-def _conditions(way: str, side: Side) -> set[str]:
-    names = {f"{way} no port {name}" for name in side.not_ports.names}
-    if side.peer.excluded is not None:
-        names.add(f"{way} nobody of {side.peer.excluded.canonical}")
-    if side.service is not None:
-        names.add(f"{way} service {'/'.join(side.service)}")
-    names |= {f"{way} domain {domain}" for domain in side.domains}
-    if side.ports is not None and side.ports.names and side.not_ports.numbers:
-        names.add(f"{way} no port of {side.not_ports.numbers.intervals}")
+def _conditions(prefix: str, entity: Side) -> set[str]:
+    names = {f"{prefix} notPorts name {name}" for name in entity.not_ports.names}
+    if entity.peer.excluded is not None:
+        names.add(f"{prefix} notSelector {entity.peer.excluded.canonical}")
+    if entity.service is not None:
+        names.add(f"{prefix} service {'/'.join(entity.service)}")
+    names |= {f"{prefix} domain {domain}" for domain in entity.domains}
+    if entity.ports is not None and entity.ports.names and entity.not_ports.numbers:
+        names.add(f"{prefix} notPorts {entity.not_ports.numbers.intervals}")
     return names

@@ -1,4 +1,4 @@
-"""Calico's policies and their rules, read from API objects into what decides about packets."""
+"""Parse Calico NetworkPolicy and GlobalNetworkPolicy objects into match criteria."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from analysis.policy.sets.ports import EVERY_PORT, Ports, calico_ports
 DEFAULT_TIER = "default"
 PROTOCOL_NUMBERS = {"ICMP": 1, "TCP": 6, "UDP": 17, "ICMPv6": 58, "SCTP": 132, "UDPLite": 136}
 ALL_PROTOCOLS = (1 << 256) - 1
-"""Protocols are a set of bits, one for each number."""
+"""A bitset indexed by IP protocol number."""
 
 ALL_ICMP = IntervalSet(((0, 65535),))
 """ICMP messages are numbered by type * 256 + code."""
@@ -29,7 +29,7 @@ _EMPTY: Mapping[str, Any] = {}
 
 
 class Action(str, Enum):
-    """What a rule does with what it matches."""
+    """The action of a Calico rule."""
 
     ALLOW = "Allow"
     DENY = "Deny"
@@ -39,14 +39,13 @@ class Action(str, Enum):
 
 @dataclass(frozen=True)
 class Side:
-    """What a rule asks of a packet's source, or of its destination.
+    """The match criteria of a rule's `source` or `destination` (Calico's EntityRule).
 
     Attributes:
-        nets: IPv4 addresses, with `notNets` taken away; `nets_v6` likewise.
-        ports: None where the rule names no ports.
-        not_ports: ports that it leaves out.
-        service: namespace and name of the service that it names.
-        domains: it names hosts outside by their DNS names, as Calico Enterprise can: no endpoint that is known.
+        nets: IPv4 `nets` minus `notNets`; `nets_v6` is the IPv6 equivalent.
+        ports: None matches any port.
+        service: (namespace, name) of the referenced Service.
+        domains: external DNS names (Calico Enterprise). They never match a known endpoint.
     """
 
     peer: Peer = Peer()  # noqa: RUF009  it is frozen
@@ -59,21 +58,21 @@ class Side:
 
     @property
     def numbers(self) -> IntervalSet:
-        """The ports that it matches by number."""
+        """The numeric `ports` minus `notPorts`."""
         return (self.ports or EVERY_PORT).numbers - self.not_ports.numbers
 
 
 @dataclass(frozen=True)
 class Rule:
-    """A rule. Everything that it asks of a packet must hold.
+    """A Calico rule. A packet must match all criteria.
 
     Attributes:
-        name: what it is called by ("gnp/name/ingress/0").
-        protocols: bits by protocol number.
-        families: IP versions that it can match.
-        icmp: messages that it matches, if it speaks of ICMP at all.
-        ignored: the product leaves it out altogether (a `notNets` that covers every address).
-        layer_7: it asks something of HTTP requests too, which Felix's own data plane does not look at.
+        name: identifier, such as "gnp/name/ingress/0".
+        protocols: bitset of IP protocol numbers.
+        families: IP versions.
+        icmp: ICMP messages, numbered as in `ALL_ICMP`; None without ICMP criteria.
+        ignored: Felix skips the rule because `notNets` has a /0 CIDR.
+        layer_7: the rule has HTTP criteria, which Felix's data plane does not enforce.
     """
 
     name: str
@@ -89,24 +88,23 @@ class Rule:
 
     @property
     def is_about_all(self) -> bool:
-        """Whether it asks nothing of a packet."""
+        """Whether the rule has no match criteria."""
         return self == Rule(self.name, self.direction, self.action)
 
     @property
     def peer(self) -> Side:
-        """The side that is not the policed endpoint."""
+        """The source of an ingress rule or the destination of an egress rule."""
         return self.source if self.direction is Direction.INGRESS else self.destination
 
 
 @dataclass(frozen=True)
 class CalicoPolicy:
-    """A policy as Felix sees it.
+    """A policy in Felix's data model.
 
     Attributes:
-        order: infinite where the object has none.
-        types: directions that it takes part in.
-        rules: of each direction, those out of `types` included.
-        untracked: `doNotTrack`; it acts on host endpoints alone, and so does a `pre_dnat` one.
+        order: infinity if unset.
+        rules: by direction, including directions that are not in `types`.
+        untracked: `doNotTrack`. Untracked and pre-DNAT policies apply to host endpoints only.
     """
 
     policy: Policy
@@ -121,31 +119,31 @@ class CalicoPolicy:
 
     @property
     def is_normal(self) -> bool:
-        """Whether it acts on pods, and on host endpoints after the special ones."""
+        """Whether the policy is neither untracked nor pre-DNAT."""
         return not self.untracked and not self.pre_dnat
 
     @property
     def is_staged(self) -> bool:
-        """Whether it is only shown, never programmed."""
+        """Whether the policy is staged, and so not enforced."""
         return self.policy.kind is PolicyKind.STAGED_GLOBAL_NETWORK_POLICY
 
     @property
     def sort_key(self) -> tuple[float, str, str, str]:
-        """Its place in its tier."""
+        """The evaluation order within a tier."""
         return self.order, self.policy.name, self.policy.namespace, self.policy.kind.value
 
 
 def read_policy(policy: Policy) -> CalicoPolicy:
-    """A policy of Calico's own kinds.
+    """Parse a policy of a projectcalico.org kind.
 
     Raises:
-        ValueError: it says what the API would refuse (a selector, a net or an action that is none).
+        ValueError: a selector, CIDR, protocol or action is invalid.
     """
     spec = policy.specs[0]
     rules = {
         direction: tuple(
-            read_rule(fields, f"{policy.path}/{direction.value}/{number}", direction, policy.namespace)
-            for number, fields in enumerate(spec.get(direction.value) or ())
+            read_rule(fields, f"{policy.path}/{direction.value}/{index}", direction, policy.namespace)
+            for index, fields in enumerate(spec.get(direction.value) or ())
         )
         for direction in Direction
     }
@@ -164,15 +162,15 @@ def read_policy(policy: Policy) -> CalicoPolicy:
 
 
 def read_rule(fields: Mapping[str, Any], name: str, direction: Direction, namespace: str) -> Rule:
-    """One rule of a policy in that namespace, "" for a global one.
+    """Parse one rule; `namespace` is "" for a global policy.
 
     Raises:
-        ValueError: it says what the API would refuse.
+        ValueError: the rule is invalid.
     """
-    sides = [fields.get("source") or _EMPTY, fields.get("destination") or _EMPTY]
-    source, destination = (_side(side, namespace) for side in sides)
+    entities = [fields.get("source") or _EMPTY, fields.get("destination") or _EMPTY]
+    source, destination = (_side(entity, namespace) for entity in entities)
     protocols = _protocols(fields)
-    excluded = [net for side in sides for net in side.get("notNets") or ()]
+    excluded = [net for entity in entities for net in entity.get("notNets") or ()]
     return Rule(
         name=name,
         direction=direction,
@@ -180,7 +178,7 @@ def read_rule(fields: Mapping[str, Any], name: str, direction: Direction, namesp
         source=source,
         destination=destination,
         protocols=protocols,
-        families=_families(fields, sides, protocols),
+        families=_families(fields, entities, protocols),
         icmp=_icmp(fields),
         ignored=any(any_network(net).prefixlen == 0 for net in excluded),
         layer_7=bool(fields.get("http")),
@@ -188,28 +186,28 @@ def read_rule(fields: Mapping[str, Any], name: str, direction: Direction, namesp
 
 
 def protocol_bits(*protocols: str | int) -> int:
-    """The set of these protocols, by name or number.
+    """Return the bitset of protocols given by name or number.
 
     Raises:
-        ValueError: there is no protocol of such a name.
+        ValueError: a protocol is unknown.
     """
-    found = 0
+    bitset = 0
     for protocol in protocols:
         text = str(protocol)
         number = int(text) if text.isdigit() else PROTOCOL_NUMBERS.get(text)
         if number is None or number > 255:
-            raise ValueError(f"there is no protocol {text!r}; rules know {', '.join(PROTOCOL_NUMBERS)} and 1 to 255")
-        found |= 1 << number
-    return found
+            raise ValueError(f"invalid protocol {text!r}: expected {', '.join(PROTOCOL_NUMBERS)} or 1 to 255")
+        bitset |= 1 << number
+    return bitset
 
 
 def protocol_bit(protocol: Protocol) -> int:
-    """The protocol of a flow, as bits."""
+    """Return the bitset of a single protocol."""
     return 1 << protocol.number
 
 
 def _types(spec: Mapping[str, Any]) -> frozenset[Direction]:
-    """Its directions; without `types`, those that have rules, and ingress where neither has."""
+    """Return `types`, which defaults to the directions that have rules, or to ingress if there are none."""
     if types := spec.get("types"):
         return frozenset(Direction(str(each).lower()) for each in types)
     if not spec.get("egress"):
@@ -234,17 +232,17 @@ def _side(fields: Mapping[str, Any], namespace: str) -> Side:
 
 def _protocols(fields: Mapping[str, Any]) -> int:
     protocol, excluded = fields.get("protocol"), fields.get("notProtocol")
-    wanted = ALL_PROTOCOLS if protocol is None else protocol_bits(protocol)
-    return wanted if excluded is None else wanted & ~protocol_bits(excluded)
+    included = ALL_PROTOCOLS if protocol is None else protocol_bits(protocol)
+    return included if excluded is None else included & ~protocol_bits(excluded)
 
 
-def _families(fields: Mapping[str, Any], sides: list[Mapping[str, Any]], protocols: int) -> frozenset[int]:
+def _families(fields: Mapping[str, Any], entities: list[Mapping[str, Any]], protocols: int) -> frozenset[int]:
     families = {_IPV4, _IPV6}
     if version := fields.get("ipVersion"):
         families &= {int(version)}
-    for side in sides:
+    for entity in entities:
         # Felix skips a rule for an IP version if either list has CIDRs of the other version only.
-        for nets in filter(None, (side.get("nets"), side.get("notNets"))):
+        for nets in filter(None, (entity.get("nets"), entity.get("notNets"))):
             families &= {any_network(net).version for net in nets}
     if protocols == protocol_bits("ICMP"):
         families &= {_IPV4}
@@ -254,10 +252,10 @@ def _families(fields: Mapping[str, Any], sides: list[Mapping[str, Any]], protoco
 
 
 def _icmp(fields: Mapping[str, Any]) -> IntervalSet | None:
-    wanted, excluded = fields.get("icmp"), fields.get("notICMP")
-    if not wanted and not excluded:
+    included, excluded = fields.get("icmp"), fields.get("notICMP")
+    if not included and not excluded:
         return None
-    return (_messages(wanted) if wanted else ALL_ICMP) - (_messages(excluded) if excluded else IntervalSet())
+    return (_messages(included) if included else ALL_ICMP) - (_messages(excluded) if excluded else IntervalSet())
 
 
 def _messages(fields: Mapping[str, Any]) -> IntervalSet:

@@ -1,8 +1,7 @@
-"""Calico's rules that are never asked, because whatever they match was decided before.
+"""Find Calico rules that are shadowed by earlier rules or tiers.
 
-The set of packets that a rule matches walks through the tiers as a packet does: what an Allow or a Deny matches leaves,
-what a Pass matches goes on in the next tier, and the end of a tier drops the rest. A rule is in the shadow of others
-when nothing of its own set reaches it.
+The packet set of a rule is traced through the tiers. Allow and Deny remove the packets that they match, Pass defers
+them to the next tier, and a tier's default deny removes the rest. The rule is shadowed if no packet reaches it.
 """
 
 from __future__ import annotations
@@ -30,17 +29,17 @@ from analysis.policy.selectors.label_index import numbers_of
 from analysis.policy.selectors.overlaps import Overlaps, demands_of
 
 PARTS = 64
-"""Parts of a rule's set that are followed; a rule whose set falls into more is not called dead."""
+"""A rule whose packet set splits into more parts than this is assumed to be reachable."""
 
 _IPV4 = 4
 
 
 class TooManyPartsError(Exception):
-    """The set of a rule falls into more parts than are followed."""
+    """A packet set split into more than `MAX_PARTS` parts."""
 
 
 class Shadows:
-    """The rules of one cluster, as they stand in front of each other."""
+    """Finds the shadowed rules of one cluster."""
 
     def __init__(self, view: ClusterView) -> None:
         self._view = view
@@ -62,83 +61,84 @@ class Shadows:
         self._before: dict[tuple[int, Direction], list[_Stretch]] = {}
 
     def over(self, policy: CalicoPolicy, rule: Rule) -> tuple[str, ...]:
-        """What leaves nothing to a rule: one rule alone if there is such a one, else all that take part.
+        """Return the names of the rules that shadow `rule`; a single name if one rule suffices.
 
-        Empty for a rule that something reaches, as far as can be told: of IPv6 alone, nothing can.
+        The result is empty if the rule may be reachable. IPv6-only rules are not analysed.
         """
         if _IPV4 not in rule.families:
             return ()
         first = self._first_over_one_packet(policy, rule)
         if first is not None:
-            front, in_front = first
-            if in_front is rule:
+            first_policy, first_rule = first
+            if first_rule is rule:
                 return ()
-            whole = self._product(rule, self._subjects(policy))
-            if front.tier not in self._passing and not difference(
-                whole, self._product(in_front, self._subjects(front))
+            packets = self._product(rule, self._subjects(policy))
+            if first_policy.tier not in self._passing and not difference(
+                packets, self._product(first_rule, self._subjects(first_policy))
             ):
-                return (in_front.name,)
-        before = self._tiers_before(policy, rule.direction)
-        if self._inhabited and not self._reckon(policy, rule, before, self._product_today):
+                return (first_rule.name,)
+        tiers = self._tiers_before(policy, rule.direction)
+        if self._inhabited and not self._reckon(policy, rule, tiers, self._product_today):
             return ()
-        return self._reckon(policy, rule, before, self._product)
+        return self._reckon(policy, rule, tiers, self._product)
 
     def _first_over_one_packet(self, policy: CalicoPolicy, rule: Rule) -> tuple[CalicoPolicy, Rule] | None:
-        """What decides about one packet between endpoints of today that the rule matches.
+        """Return the first rule that matches one sample packet of `rule`.
 
-        Tried first, for this alone tells of most rules that they are alive, and of most others which rule is in front.
+        This fast path proves most rules reachable and finds the shadowing rule for most others.
         """
         packet = self._packet(policy, rule) if policy.is_normal and rule.direction in policy.types else None
         if packet is None:
             return None
         member, product = packet
         for tier, policies in self._view.standing(member, rule.direction, Stage.NORMAL):
-            found = next(
+            match = next(
                 (
-                    (each, one)
-                    for each in policies
-                    for one in each.rules[rule.direction]
-                    if one is rule or (_decides(one) and within(product, self._product_today(one, product[0])))
+                    (owner, candidate)
+                    for owner in policies
+                    for candidate in owner.rules[rule.direction]
+                    if candidate is rule
+                    or (_decides(candidate) and within(product, self._product_today(candidate, product[0])))
                 ),
                 None,
             )
-            if found is None and tier.drops:
+            if match is None and tier.drops:
                 return None
-            if found is not None and (found[1] is rule or found[1].action is not Action.PASS):
-                return found
+            if match is not None and (match[1] is rule or match[1].action is not Action.PASS):
+                return match
         return None
 
     def _packet(self, policy: CalicoPolicy, rule: Rule) -> tuple[int, Product] | None:
-        """One packet that the rule matches, and the endpoint that is policed; None where none was found at once."""
+        """Return (selected endpoint, packet) for one packet that the rule matches, or None."""
         ingress = rule.direction is Direction.INGRESS
-        policed, peer = (rule.destination, rule.source) if ingress else (rule.source, rule.destination)
+        local, peer = (rule.destination, rule.source) if ingress else (rule.source, rule.destination)
         index = self._view.index
         subjects = self._view.selected(policy)
-        if policed.peer.known is not None:
-            subjects &= index.select(policed.peer.known)
-        # One who is not known is matched by the fewest other rules: by none that names labels.
-        others = index.everything + 1 if peer.peer.known is None else index.select(peer.peer.known)
-        if not subjects or not others:
+        if local.peer.known is not None:
+            subjects &= index.select(local.peer.known)
+        # An unknown address matches no label selector, so it is the least likely to be shadowed.
+        peers = index.everything + 1 if peer.peer.known is None else index.select(peer.peer.known)
+        if not subjects or not peers:
             return None
-        subject, other = Bits(subjects).one(), Bits(others).one()
+        subject, other = Bits(subjects).one(), Bits(peers).one()
         sides = (other, subject) if ingress else (subject, other)
-        _, _, _, *of_packet = self._product_today(rule, subject)
-        return subject.value.bit_length() - 1, (subject, *sides, *(each.one() for each in of_packet))
+        _, _, _, *header = self._product_today(rule, subject)
+        return subject.value.bit_length() - 1, (subject, *sides, *(each.one() for each in header))
 
-    def _reckon(self, policy: CalicoPolicy, rule: Rule, before: list[_Stretch], product: _Reading) -> tuple[str, ...]:
-        walk = _Walk(product(rule, self._subjects(policy)))
+    def _reckon(self, policy: CalicoPolicy, rule: Rule, tiers: list[_Stretch], build_set: _Reading) -> tuple[str, ...]:
+        trace = _Walk(build_set(rule, self._subjects(policy)))
         try:
-            for tier, entries in before:
-                if self._ask(walk, tier, entries, rule, product):
+            for tier, entries in tiers:
+                if self._ask(trace, tier, entries, rule, build_set):
                     break
-                if not walk.rest:
-                    return walk.shadows
+                if not trace.rest:
+                    return trace.shadows
         except TooManyPartsError:
             return ()
-        return () if walk.rest else walk.shadows
+        return () if trace.rest else trace.shadows
 
-    def _ask(self, walk: _Walk, tier: TierPolicies, entries: list[_Entry], until: Rule, product: _Reading) -> bool:
-        """Lets the set walk through a tier; True once it has come to its own rule, or nothing is left of it."""
+    def _ask(self, trace: _Walk, tier: TierPolicies, entries: list[_Entry], until: Rule, build_set: _Reading) -> bool:
+        """Trace the set through a tier. Return True once it reaches `until` or is empty."""
         passed: list[Product] = []
         for policy, subjects in entries:
             for rule in policy.rules[until.direction]:
@@ -146,45 +146,45 @@ class Shadows:
                     return True
                 if not _decides(rule):
                     continue
-                other = product(rule, subjects)
+                other = build_set(rule, subjects)
                 if rule.action is Action.PASS:
-                    passed += walk.meeting(other)
-                walk.meet(rule.name, other)
-                if not walk.rest and not passed:
+                    passed += trace.meeting(other)
+                trace.meet(rule.name, other)
+                if not trace.rest and not passed:
                     return True
         if tier.drops:
             for _, subjects in entries:
-                walk.end(f"tier/{tier.name}/end", subjects)
-        walk.rest += passed
+                trace.end(f"tier/{tier.name}/end", subjects)
+        trace.rest += passed
         return False
 
     def _tiers_before(self, policy: CalicoPolicy, direction: Direction) -> list[_Stretch]:
-        """The tiers up to that of the policy, with what acts where it acts and on some that it selects."""
+        """Return the tiers up to the policy's, with the policies of the same stage whose endpoints may overlap."""
         key = id(policy), direction
         if key not in self._before:
             self._before[key] = list(self._found_before(policy, direction))
         return self._before[key]
 
     def _found_before(self, policy: CalicoPolicy, direction: Direction) -> Iterator[_Stretch]:
-        own = self._subjects(policy)
+        selected = self._subjects(policy)
         stage = policy.untracked, policy.pre_dnat
-        near = numbers_of(self._overlaps.near(demands_of(policy.selector)))
-        for tier, standing in groupby((self._standing[number] for number in near), key=itemgetter(0)):
-            chosen = [
+        candidates = numbers_of(self._overlaps.near(demands_of(policy.selector)))
+        for tier, entries in groupby((self._standing[number] for number in candidates), key=itemgetter(0)):
+            relevant = [
                 (each, subjects)
-                for _, (each, subjects) in standing
+                for _, (each, subjects) in entries
                 if direction in each.types
                 and (each.untracked, each.pre_dnat) == stage
                 and (each.on_forward or not policy.on_forward)
-                and not own.apart(subjects)
+                and not selected.apart(subjects)
             ]
-            if chosen:
-                yield (tier if policy.is_normal else replace(tier, drops=False)), chosen
+            if relevant:
+                yield (tier if policy.is_normal else replace(tier, drops=False)), relevant
             if tier.name == policy.tier:
                 return
 
     def _subjects(self, policy: CalicoPolicy) -> Space:
-        """Whom a policy selects: today's endpoints, or whatever its selector could mean where none are known."""
+        """Return the selected endpoints, or the symbolic selector if there is no pod inventory."""
         return Bits(self._view.selected(policy)) if self._inhabited else Bearers(policy.selector)
 
     def _product(self, rule: Rule, subjects: Space) -> Product:
@@ -197,7 +197,7 @@ class Shadows:
 
 
 def _decides(rule: Rule) -> bool:
-    """Whether it takes packets out of the way of those after it."""
+    """Return whether a match ends the evaluation of the tier."""
     return rule.action is not Action.LOG and _IPV4 in rule.families and not (rule.ignored or rule.layer_7)
 
 
@@ -208,7 +208,7 @@ _Reading: TypeAlias = Callable[[Rule, Space], Product]
 
 @dataclass
 class _Walk:
-    """What is left of a set on its way."""
+    """The packets of a rule that no earlier rule has matched yet."""
 
     origin: Product
 
@@ -218,21 +218,23 @@ class _Walk:
 
     @property
     def shadows(self) -> tuple[str, ...]:
-        """What took the set away."""
-        alone = next((name for name, enough in self._met.items() if enough), None)
-        return (alone,) if alone else tuple(self._met)
+        """The names of the rules that removed packets; a single name if one rule covers them all."""
+        sole = next((name for name, covers in self._met.items() if covers), None)
+        return (sole,) if sole else tuple(self._met)
 
     def meeting(self, other: Product) -> list[Product]:
-        """The parts in which a rule may match something."""
-        return [part for part in self.rest if not any(mine.apart(its) for mine, its in zip(part, other, strict=True))]
+        """Return the remaining parts that may intersect `other`."""
+        return [
+            part for part in self.rest if not any(left.apart(right) for left, right in zip(part, other, strict=True))
+        ]
 
     def meet(self, name: str, other: Product) -> None:
-        """Takes away what a rule matches."""
-        rests = [difference(part, other) for part in self.rest]
-        self._take(name, rests, lambda: difference(self.origin, other))
+        """Remove the packets that a rule matches."""
+        remainders = [difference(part, other) for part in self.rest]
+        self._take(name, remainders, lambda: difference(self.origin, other))
 
     def end(self, name: str, subjects: Space) -> None:
-        """Takes away what belongs to those endpoints."""
+        """Remove all packets of the given endpoints."""
 
         def without(part: Product) -> list[Product]:
             rest = part[0].minus(subjects)
@@ -240,9 +242,9 @@ class _Walk:
 
         self._take(name, [without(part) for part in self.rest], lambda: without(self.origin))
 
-    def _take(self, name: str, rests: list[list[Product]], of_origin: Callable[[], list[Product]]) -> None:
-        if any(rest != [part] for part, rest in zip(self.rest, rests, strict=True)):
-            self._met[name] = self._met.get(name, False) or not of_origin()
-            self.rest = [part for rest in rests for part in rest]
+    def _take(self, name: str, remainders: list[list[Product]], origin_remainder: Callable[[], list[Product]]) -> None:
+        if any(rest != [part] for part, rest in zip(self.rest, remainders, strict=True)):
+            self._met[name] = self._met.get(name, False) or not origin_remainder()
+            self.rest = [part for rest in remainders for part in rest]
             if len(self.rest) > PARTS:
                 raise TooManyPartsError

@@ -1,4 +1,4 @@
-"""Why a selector that could match something matches nobody today, in words."""
+"""Explain why a satisfiable Calico selector matches no existing endpoint."""
 
 from __future__ import annotations
 
@@ -12,32 +12,24 @@ from analysis.policy.selectors.terms import And, Equal, Has, In, LabelTest, Not,
 
 
 def why_nobody(view: ClusterView, world: World, selector: Selector, *, subjects: bool) -> str:
-    """What keeps it from matching: a label that nobody has, or the cluster that those live in who would match.
+    """Name the missing label, or the remote pods that would match.
 
-    Args:
-        view: what the cluster knows.
-        world: everything there is.
-        selector: what was looked for.
-        subjects: it picks endpoints of the own cluster for a policy to act on, rather than peers of a rule.
+    Set `subjects` for a selector of the endpoints that a policy applies to, as opposed to a rule's peers.
     """
-    abroad = view.abroad_index.select(selector)
-    pods = count(abroad.bit_count(), "pod")
-    if abroad and subjects:
-        return f"{pods} of other clusters would match, and a policy acts in its own cluster alone"
-    if abroad and not world.options.federation:
-        where = listed(sorted({view.abroad[number].cluster for number in numbers_of(abroad)}))
-        return (
-            f"{pods} of {where} would match, and this cluster knows no endpoints of others: that "
-            "takes federation, or network sets with these labels"
-        )
-    for test in _tests(selector):
-        if not view.index.select(test):
-            return _missing(view, test)
-    return f"nobody has all the labels of {selector.canonical}"
+    remote = view.abroad_index.select(selector)
+    pods = count(remote.bit_count(), "pod")
+    if remote and subjects:
+        return f"{pods} in other clusters would match, but a policy applies only to the local cluster"
+    if remote and not world.options.federation:
+        clusters = listed(sorted({view.abroad[number].cluster for number in numbers_of(remote)}))
+        return f"{pods} in {clusters} would match, but remote pods require federation or network sets with these labels"
+    for term in _tests(selector):
+        if not view.index.select(term):
+            return _missing(view, term)
+    return f"no endpoint matches {selector.canonical}"
 
 
 def _tests(selector: Selector) -> Iterator[Selector]:
-    """The tests that all must hold."""
     if isinstance(selector, And):
         for term in selector.terms:
             yield from _tests(term)
@@ -45,13 +37,13 @@ def _tests(selector: Selector) -> Iterator[Selector]:
         yield selector
 
 
-def _missing(view: ClusterView, test: Selector) -> str:
-    match test:
+def _missing(view: ClusterView, term: Selector) -> str:
+    match term:
         case Has(key):
-            return f"nobody has the label {key}"
+            return f"no endpoint has the label {key}"
         case Equal(key) | In(key):
             values = view.index.values(key)
             if not values:
-                return f"nobody has the label {key}"
-            return f"nobody has {test.canonical}; the label is " + listed([f'"{each}"' for each in sorted(values)])
-    return f"nobody has {test.canonical}"
+                return f"no endpoint has the label {key}"
+            return f"no endpoint matches {term.canonical}; found " + listed([f'"{each}"' for each in sorted(values)])
+    return f"no endpoint matches {term.canonical}"

@@ -1,8 +1,7 @@
-"""CiliumNetworkPolicy and CiliumClusterwideNetworkPolicy as rules, with all that Cilium adds to what they say.
+"""Parse CiliumNetworkPolicy and CiliumClusterwideNetworkPolicy objects into additive rules.
 
-What is added: the policy's own namespace, or that there is one; the own cluster, by default; nothing to selectors that
-name reserved labels. A list of peers that is there and empty means nobody, and a rule that says nothing at all allows
-nothing.
+Cilium implicitly scopes a selector to the policy's namespace (any namespace if clusterwide) and, by default, to the
+local cluster, unless it uses reserved labels. An empty peer list and an empty rule match nothing.
 """
 
 from __future__ import annotations
@@ -64,13 +63,7 @@ _LAYER_7 = ("serverNames", "listener", "terminatingTLS", "originatingTLS")
 
 
 def units_of(policy: Policy, cluster: str, world: World) -> Iterator[Unit]:
-    """A policy as rules: every entry of its `specs` stands for itself. Those for nodes are left out.
-
-    Args:
-        policy: of either kind.
-        cluster: what the mesh calls its cluster.
-        world: for the options and the services.
-    """
+    """Parse each spec of a policy, except host policies. `cluster` is the Cluster Mesh name of its cluster."""
     for number, spec in enumerate(policy.specs):
         if "nodeSelector" not in spec:
             prefix = f"{policy.path}/specs/{number}" if number else policy.path
@@ -83,7 +76,7 @@ class _Reader:
         self._policy, self._local, self._world = policy, equals(CLUSTER, cluster), world
 
     def unit(self, spec: Mapping[str, Any], prefix: str) -> Unit:
-        asks = spec.get("enableDefaultDeny") or {}
+        default_deny = spec.get("enableDefaultDeny") or {}
         sections = [
             (direction, deny, spec.get(direction.value + ("Deny" if deny else "")) or ())
             for direction in Direction
@@ -99,43 +92,45 @@ class _Reader:
                 for number, rule in enumerate(rules)
             ),
             isolates=frozenset(
-                direction for direction, _, rules in sections if rules and asks.get(direction.value) is not False
+                direction
+                for direction, _, rules in sections
+                if rules and default_deny.get(direction.value) is not False
             ),
         )
 
     def _subject(self, spec: Mapping[str, Any]) -> Selector:
         if spec.get("endpointSelector") is None:
-            return (equals(NAMESPACE),)  # Cilium refuses such a policy: it selects nobody.
+            return (equals(NAMESPACE),)  # Cilium rejects such a policy, so it selects nothing.
         selector = _without_sources(read_selector(spec["endpointSelector"]))
         if self._namespace:
             return (equals(NAMESPACE, self._namespace), *(each for each in selector if each.key != NAMESPACE))
         return (exists(NAMESPACE), *selector)
 
     def _rule(self, rule: Mapping[str, Any], direction: Direction, deny: bool, path: str) -> Rule:
-        peers, hollow = self._peers(rule, _SIDES[direction])
+        peers, empty_reason = self._peers(rule, _SIDES[direction])
         ports = _ports(rule)
         if peers is None and ports is None:
-            peers, hollow = Peers(), "empty-rule"
-        return Rule(path, direction, deny, peers, ports, layer_7=not deny and _is_layer_7(rule), hollow=hollow)
+            peers, empty_reason = Peers(), "empty-rule"
+        return Rule(path, direction, deny, peers, ports, layer_7=not deny and _is_layer_7(rule), hollow=empty_reason)
 
-    def _peers(self, rule: Mapping[str, Any], side: str) -> tuple[Peers | None, str]:
-        """Who the rule speaks of, and why nobody where its shape says so."""
-        said = {
-            key.removeprefix(side): rule[key]
+    def _peers(self, rule: Mapping[str, Any], prefix: str) -> tuple[Peers | None, str]:
+        """Return (peers, dead rule reason); the reason is "" unless the peers are syntactically empty."""
+        fields = {
+            key.removeprefix(prefix): rule[key]
             for key in rule
-            if key.startswith(side) and key not in ("toPorts", "fromRequires", "toRequires") and rule[key] is not None
+            if key.startswith(prefix) and key not in ("toPorts", "fromRequires", "toRequires") and rule[key] is not None
         }
-        if not said:
+        if not fields:
             return None, ""
-        endpoints = [self._peer(each) for each in said.get("Endpoints", ())]
-        entities = [selector for each in said.get("Entities", ()) for selector in self._entity(each)]
-        services = [each for item in said.get("Services", ()) for each in self._services(item)]
-        blocks = [Block(network(each)) for each in said.get("CIDR", ())]
-        sets = [(each, self._networks(each)) for each in said.get("CIDRSet", ())]
+        endpoints = [self._peer(each) for each in fields.get("Endpoints", ())]
+        entities = [selector for each in fields.get("Entities", ()) for selector in self._entity(each)]
+        services = [each for item in fields.get("Services", ()) for each in self._services(item)]
+        blocks = [Block(network(each)) for each in fields.get("CIDR", ())]
+        sets = [(each, self._networks(each)) for each in fields.get("CIDRSet", ())]
         blocks += [
             Block(network(each), tuple(map(network, item.get("except") or ())))
-            for item, networks in sets
-            for each in networks or ()
+            for item, cidrs in sets
+            for each in cidrs or ()
         ]
         blocks += [
             Block(network(f"{address}/32"))
@@ -143,9 +138,9 @@ class _Reader:
             if service.selector is None
             for address, *_ in service.backends
         ]
-        unresolved = [f"{side}{name}" for name in _UNRESOLVED if said.get(name)]
-        unresolved += [f"{side}CIDRSet"] if any(networks is None for _, networks in sets) else []
-        unresolved += [f"{side}Services"] if said.get("Services") and not self._world.services else []
+        unresolved = [f"{prefix}{name}" for name in _UNRESOLVED if fields.get(name)]
+        unresolved += [f"{prefix}CIDRSet"] if any(cidrs is None for _, cidrs in sets) else []
+        unresolved += [f"{prefix}Services"] if fields.get("Services") and not self._world.services else []
         peers = Peers(
             selectors=(
                 *endpoints,
@@ -154,29 +149,29 @@ class _Reader:
             ),
             blocks=tuple(blocks),
             unknown=", ".join(unresolved),
-            domains=tuple(name for each in said.get("FQDNs", ()) for name in each.values()),
+            domains=tuple(name for each in fields.get("FQDNs", ()) for name in each.values()),
         )
-        if not any(said.values()):
+        if not any(fields.values()):
             return peers, "empty-peer-list"
-        return peers, "entity-none" if said.get("Entities") == ["none"] and len(said) == 1 else ""
+        return peers, "entity-none" if fields.get("Entities") == ["none"] and len(fields) == 1 else ""
 
     def _peer(self, document: Mapping[str, Any]) -> Selector:
         selector = _without_sources(read_selector(document))
         keys = {requirement.key for requirement in selector}
         if any(key.startswith(RESERVED) for key in keys):
             return selector
-        names_namespace = NAMESPACE in keys
-        names_its_labels = any(key.startswith(NAMESPACE_LABELS) for key in keys)
-        added: list[Requirement] = []
-        if not names_namespace and not (self._namespace and names_its_labels):
-            added.append(equals(NAMESPACE, self._namespace) if self._namespace else exists(NAMESPACE))
+        has_namespace = NAMESPACE in keys
+        has_namespace_labels = any(key.startswith(NAMESPACE_LABELS) for key in keys)
+        implicit: list[Requirement] = []
+        if not has_namespace and not (self._namespace and has_namespace_labels):
+            implicit.append(equals(NAMESPACE, self._namespace) if self._namespace else exists(NAMESPACE))
         if CLUSTER not in keys and self._world.options_of(self._policy.cluster).default_local_cluster:
-            added.append(self._local)
-        return (*added, *selector)
+            implicit.append(self._local)
+        return (*implicit, *selector)
 
     def _entity(self, name: str) -> tuple[Selector, ...]:
         if name not in ENTITIES:
-            raise ValueError(f"the entity {name!r} is unknown")
+            raise ValueError(f"unknown entity {name!r}")
         if name == "none":
             return ()
         if name == "all":
@@ -187,27 +182,27 @@ class _Reader:
         return ((exists(WORLD if name == "world" else RESERVED + name),),)
 
     def _networks(self, item: Mapping[str, Any]) -> tuple[str, ...] | None:
-        """The networks of an entry that names them, or groups of them; None where no such group is known."""
+        """Resolve a CIDRSet entry to CIDRs; None if it refers to no known CiliumCIDRGroup."""
         if item.get("cidr") is not None:
             return (item["cidr"],)
-        wanted = read_selector(item.get("cidrGroupSelector"))
+        selector = read_selector(item.get("cidrGroupSelector"))
         groups = [
             group.networks
             for group in self._world.cidr_groups
             if group.cluster == self._policy.cluster
-            and (group.name == item["cidrGroupRef"] if item.get("cidrGroupRef") else matches(wanted, group.labels))
+            and (group.name == item["cidrGroupRef"] if item.get("cidrGroupRef") else matches(selector, group.labels))
         ]
-        return tuple(each for networks in groups for each in networks) if groups else None
+        return tuple(each for cidrs in groups for each in cidrs) if groups else None
 
     def _services(self, item: Mapping[str, Any]) -> Iterator[Service]:
-        named, labelled = item.get("k8sService") or {}, item.get("k8sServiceSelector")
-        home = (named or labelled or {}).get("namespace") or self._policy.namespace
-        wanted = read_selector((labelled or {}).get("selector"))
+        by_name, by_selector = item.get("k8sService") or {}, item.get("k8sServiceSelector")
+        namespace = (by_name or by_selector or {}).get("namespace") or self._policy.namespace
+        selector = read_selector((by_selector or {}).get("selector"))
         for service in self._world.services:
-            if service.cluster != self._policy.cluster or (home and service.namespace != home):
+            if service.cluster != self._policy.cluster or (namespace and service.namespace != namespace):
                 continue
-            meant = service.name == named.get("serviceName") if named else matches(wanted, service.labels)
-            if meant:
+            selected = service.name == by_name.get("serviceName") if by_name else matches(selector, service.labels)
+            if selected:
                 yield service
 
     def _backends(self, service: Service) -> Selector:
@@ -219,26 +214,26 @@ class _Reader:
 
 
 def _without_sources(selector: Selector) -> Selector:
-    """Keys without the source of the label, where that is Kubernetes or any; reserved ones keep theirs."""
+    """Strip the `k8s:` and `any:` source prefixes from label keys."""
     return tuple(
         Requirement(each.key.removeprefix("k8s:").removeprefix("any:"), each.operator, each.values) for each in selector
     )
 
 
 def _ports(rule: Mapping[str, Any]) -> tuple[PortSpan, ...] | None:
-    spans: list[PortSpan] = []
+    ports: list[PortSpan] = []
     for item in rule.get("toPorts") or ():
         for port in item.get("ports") or ({"port": "0"},):
-            spans += (span(each, port.get("port"), port.get("endPort")) for each in _protocols(port.get("protocol")))
+            ports += (span(each, port.get("port"), port.get("endPort")) for each in _protocols(port.get("protocol")))
     for item in rule.get("icmps") or ():
         for entry in item.get("fields") or ():
             if entry.get("family", "IPv4") == "IPv4":
                 number = _ICMP_TYPES.get(str(entry["type"]), entry["type"])
-                spans.append(PortSpan(Protocol.ICMP, int(number), int(number)))
+                ports.append(PortSpan(Protocol.ICMP, int(number), int(number)))
             else:
                 number = _ICMPV6_TYPES.get(str(entry["type"]), entry["type"])
-                spans.append(PortSpan(Protocol.ICMPV6, int(number), int(number)))
-    return tuple(spans) if rule.get("toPorts") or rule.get("icmps") else None
+                ports.append(PortSpan(Protocol.ICMPV6, int(number), int(number)))
+    return tuple(ports) if rule.get("toPorts") or rule.get("icmps") else None
 
 
 def _protocols(name: str | None) -> tuple[Protocol, ...]:

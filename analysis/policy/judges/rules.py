@@ -44,7 +44,7 @@ def judge_satisfiable(plan: Plan, policies: Policies) -> Verdict:
         warnings=[
             f"{each.cluster}: {each.rule} has no effect: {each.explanation}"
             for each in dead
-            if each.reason not in IMPOSSIBLE | NOBODY | {"refused"}
+            if each.reason not in IMPOSSIBLE | NOBODY | {"invalid"}
         ],
     )
 
@@ -89,7 +89,7 @@ def _without_test_copies(plan: Plan, world: World, unmatched: list[DeadRule]) ->
 
 
 def _unreadable(dead: Iterable[DeadRule]) -> Iterator[Finding]:
-    return _findings((each for each in dead if each.reason == "refused"), "a policy that can be evaluated")
+    return _findings((each for each in dead if each.reason == "invalid"), "a policy that can be evaluated")
 
 
 def _findings(dead: Iterable[DeadRule], expected: str) -> Iterator[Finding]:

@@ -1,7 +1,7 @@
-"""Kubernetes ClusterNetworkPolicy (policy.networking.k8s.io/v1alpha2): tiers around NetworkPolicy.
+"""Evaluate Kubernetes ClusterNetworkPolicy (policy.networking.k8s.io/v1alpha2).
 
-Rules of the tier Admin come first, by rising priority, and the first that speaks of a flow accepts, denies or passes it
-on; then NetworkPolicy decides for the pods that it isolates; for the others rules of the tier Baseline do.
+The Admin tier comes first, in ascending priority; the first matching rule accepts, denies or passes the flow.
+NetworkPolicy then applies to isolated pods, and the Baseline tier to all others.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class _Entry:
 
 
 class ClusterPolicies:
-    """The two tiers of a world."""
+    """The rules of the Admin and Baseline tiers."""
 
     def __init__(self, world: World, identities: Identities, matcher: Matcher) -> None:
         self._identities, self._matcher = identities, matcher
@@ -46,15 +46,15 @@ class ClusterPolicies:
         }
 
     def admin(self, flow: Flow, direction: Direction) -> EndDecision | None:
-        """What the tier Admin decides; None when it leaves the flow to those below."""
+        """Return the decision of the Admin tier; None on Pass or without a match."""
         return self._decide("Admin", flow, direction)
 
     def baseline(self, flow: Flow, direction: Direction) -> EndDecision | None:
-        """Likewise for pods that no NetworkPolicy isolates."""
+        """Return the decision of the Baseline tier; None on Pass or without a match."""
         return self._decide("Baseline", flow, direction)
 
     def rules(self, tier: str, pod: Endpoint, direction: Direction) -> Iterator[tuple[str, Rule]]:
-        """The rules of a tier that apply to a pod, in order, each with its action (Accept, Deny or Pass)."""
+        """Yield (action, rule) for the rules of a tier that apply to a pod, in evaluation order."""
         labels = self._identities.of_pod(pod)
         for entry in self._tiers[tier]:
             if entry.rule.direction is direction and matches(entry.subject, labels):
@@ -73,30 +73,30 @@ def _entries(policy: Policy, cluster: str) -> Iterator[_Entry]:
     local = equals(CLUSTER, cluster)
     subject = selected_pods(spec.get("subject") or {}, (local,))
     for direction in Direction:
-        for number, rule in enumerate(spec.get(direction.value) or ()):
+        for index, rule in enumerate(spec.get(direction.value) or ()):
             action = rule.get("action", "")
             items = rule.get(_PEER_FIELDS[direction]) or ()
             peers: Peers | None = _peers(items, (local,))
             if any(not _KNOWN_PEERS.intersection(item) for item in items) and action != "Accept":
-                # A peer that this version does not know makes a rule that denies or passes one that denies everybody.
+                # Fail closed: a Deny or Pass rule with an unknown peer type denies all peers.
                 action, peers = "Deny", None
-            path = f"{policy.path}/{direction.value}/{number}"
+            path = f"{policy.path}/{direction.value}/{index}"
             yield _Entry(subject, action, Rule(path, direction, action == "Deny", peers, _ports(rule.get("protocols"))))
 
 
-def _peers(items: Sequence[Mapping[str, Any]], local_to: Selector) -> Peers:
+def _peers(items: Sequence[Mapping[str, Any]], scope: Selector) -> Peers:
     return Peers(
-        selectors=tuple(selected_pods(item, local_to) for item in items if "namespaces" in item or "pods" in item),
+        selectors=tuple(selected_pods(item, scope) for item in items if "namespaces" in item or "pods" in item),
         blocks=tuple(Block(network(each)) for item in items for each in item.get("networks") or ()),
     )
 
 
-def selected_pods(item: Mapping[str, Any], local_to: Selector = ()) -> Selector:
-    """The pods that a subject or a peer selects by its field `namespaces` or `pods`."""
+def selected_pods(item: Mapping[str, Any], scope: Selector = ()) -> Selector:
+    """Parse the `namespaces` or `pods` field of a subject or peer into a selector."""
     namespaces, pods = item.get("namespaces"), None
-    if (both := item.get("pods")) is not None:
-        namespaces, pods = both.get("namespaceSelector"), both.get("podSelector")
-    return (*local_to, *pods_of(namespaces, pods))
+    if (selectors := item.get("pods")) is not None:
+        namespaces, pods = selectors.get("namespaceSelector"), selectors.get("podSelector")
+    return (*scope, *pods_of(namespaces, pods))
 
 
 def _ports(items: Sequence[Mapping[str, Any]] | None) -> tuple[PortSpan, ...] | None:
@@ -109,7 +109,7 @@ def _spans(item: Mapping[str, Any]) -> Iterator[PortSpan]:
     if name := item.get("destinationNamedPort"):
         yield from (PortSpan(protocol, name=name) for protocol in (Protocol.TCP, Protocol.UDP, Protocol.SCTP))
     for protocol in (Protocol.TCP, Protocol.UDP, Protocol.SCTP):
-        if (said := item.get(protocol.value.lower())) is not None:
-            port = said.get("destinationPort") or {}
+        if (fields := item.get(protocol.value.lower())) is not None:
+            port = fields.get("destinationPort") or {}
             numbers = port.get("range") or {"start": port.get("number"), "end": None}
             yield span(protocol, numbers["start"], numbers["end"])

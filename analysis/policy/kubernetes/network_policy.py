@@ -1,7 +1,7 @@
-"""Kubernetes NetworkPolicy: what networking.k8s.io/v1 promises, by itself and as the base that other engines enforce.
+"""Parse and evaluate Kubernetes NetworkPolicy (networking.k8s.io/v1).
 
-A pod that no policy selects for a direction is open in it. One that is selected takes only what some rule allows; rules
-add up and their order means nothing. A policy sees the pods of its own cluster only: those of others are addresses.
+A pod is non-isolated in a direction until a policy selects it; then only the union of the rules is allowed. Selectors
+match pods in the local cluster only; remote pods match by ipBlock.
 """
 
 from __future__ import annotations
@@ -28,20 +28,20 @@ _PEER_FIELDS = {Direction.INGRESS: "from", Direction.EGRESS: "to"}
 
 
 class KubernetesEngine:
-    """Decides as Kubernetes documents it, without the liberties of any plugin."""
+    """Evaluates flows as the Kubernetes API specifies, without CNI-specific behaviour."""
 
     def __init__(self, world: World) -> None:
         identities = Identities(world)
-        units, self.refused = read_units(
+        specs, self.refused = read_units(
             (each for each in world.policies if each.kind is PolicyKind.KUBERNETES_NETWORK_POLICY),
             lambda policy: (unit_of(policy, identities.cluster_name(policy.cluster)),),
         )
-        self.index = UnitIndex(units, identities)
+        self.index = UnitIndex(specs, identities)
         self._matcher = Matcher(identities, blocks_mean_pods=True, blocks_mean_nodes=True)
         self.cluster_policies = ClusterPolicies(world, identities, self._matcher)
 
     def end(self, flow: Flow, direction: Direction) -> EndDecision:
-        """What the policies of one end's cluster say."""
+        """Evaluate egress at the source or ingress at the target."""
         pod, peer = (flow.target, flow.source) if direction is Direction.INGRESS else (flow.source, flow.target)
         if pod.kind is not EndpointKind.POD:
             return EndDecision(True, "not-policed")
@@ -49,27 +49,27 @@ class KubernetesEngine:
             return EndDecision(True, "itself")
         if direction is Direction.INGRESS and peer.kind is not EndpointKind.POD and same_node(pod, peer):
             return EndDecision(True, "node-to-local-pod")
-        if (early := self.cluster_policies.admin(flow, direction)) is not None:
-            return early
-        standing = self.index.standing(pod, direction)
-        if standing.isolated:
-            rule = self._matcher.first(standing.allowances, flow, direction)
+        if (admin := self.cluster_policies.admin(flow, direction)) is not None:
+            return admin
+        rules = self.index.standing(pod, direction)
+        if rules.isolated:
+            rule = self._matcher.first(rules.allowances, flow, direction)
             return EndDecision(True, rule.path) if rule else EndDecision(False, "isolated")
         return self.cluster_policies.baseline(flow, direction) or EndDecision(True, "non-isolated")
 
 
 def unit_of(policy: Policy, cluster: str, *, local_peers: bool = True, meshed: bool = False) -> Unit:
-    """A NetworkPolicy as rules.
+    """Parse a NetworkPolicy.
 
     Args:
         policy: the object.
-        cluster: what the mesh calls its cluster.
-        local_peers: pods that it names by labels are those of its own cluster only.
+        cluster: the Cluster Mesh name of its cluster.
+        local_peers: peer selectors match only pods in the local cluster.
         meshed: a podSelector that tests Cilium's cluster label overrides `local_peers`.
     """
     spec = policy.specs[0]
     types = spec.get("policyTypes") or ["Ingress", *(["Egress"] if spec.get("egress") else [])]
-    policed = frozenset(direction for direction in Direction if direction.value.capitalize() in types)
+    directions = frozenset(direction for direction in Direction if direction.value.capitalize() in types)
     local = equals(CLUSTER, cluster)
     scope = (local,) if local_peers else ()
     return Unit(
@@ -78,21 +78,21 @@ def unit_of(policy: Policy, cluster: str, *, local_peers: bool = True, meshed: b
         subject=(local, equals(NAMESPACE, policy.namespace), *read_selector(spec.get("podSelector"))),
         rules=tuple(
             Rule(
-                path=f"{policy.path}/{direction.value}/{number}",
+                path=f"{policy.path}/{direction.value}/{index}",
                 direction=direction,
                 deny=False,
                 peers=_peers((rule or {}).get(_PEER_FIELDS[direction]), policy.namespace, scope, meshed),
                 ports=read_ports((rule or {}).get("ports")),
             )
-            for direction in policed
-            for number, rule in enumerate(spec.get(direction.value) or ())
+            for direction in directions
+            for index, rule in enumerate(spec.get(direction.value) or ())
         ),
-        isolates=policed,
+        isolates=directions,
     )
 
 
 def read_ports(items: Sequence[Mapping[str, Any]] | None) -> tuple[PortSpan, ...] | None:
-    """The `ports` of a NetworkPolicy's rule; none and an empty list are no restriction."""
+    """Parse a rule's `ports`; None (all ports) if the list is absent or empty."""
     if not items:
         return None
     return tuple(span(Protocol(each.get("protocol") or "TCP"), each.get("port"), each.get("endPort")) for each in items)
@@ -103,8 +103,8 @@ def _peers(items: Sequence[Mapping[str, Any]] | None, namespace: str, local: Sel
         return None
     selectors, blocks = [], []
     for item in items:
-        names_cluster = any(each.key == CLUSTER for each in read_selector(item.get("podSelector")))
-        scope = () if meshed and names_cluster else local
+        has_cluster = any(each.key == CLUSTER for each in read_selector(item.get("podSelector")))
+        scope = () if meshed and has_cluster else local
         if (block := item.get("ipBlock")) is not None:
             blocks.append(Block(network(block["cidr"]), tuple(map(network, block.get("except") or ()))))
         elif item.get("namespaceSelector") is not None:

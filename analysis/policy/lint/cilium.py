@@ -1,4 +1,4 @@
-"""What Cilium refuses in a policy, and what it takes although hardly anybody means it."""
+"""Check Cilium policy manifests for validation errors and common mistakes."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ _NO_PEERS = {"toPorts", "icmps", "authentication"}
 
 
 def check_policy(document: Mapping[str, Any], *, clusterwide: bool) -> Iterator[Complaint]:
-    """Complaints of a CiliumNetworkPolicy or a CiliumClusterwideNetworkPolicy."""
+    """Validate a CiliumNetworkPolicy or CiliumClusterwideNetworkPolicy object."""
     specs: list[tuple[FieldPath, Any]] = [(("spec",), document["spec"])] if document.get("spec") else []
-    specs += [(("specs", number), each) for number, each in enumerate(document.get("specs") or ())]
+    specs += [(("specs", index), each) for index, each in enumerate(document.get("specs") or ())]
     if not specs:
         yield Complaint((), "the policy has neither spec nor specs")
     for path, spec in specs:
@@ -26,17 +26,15 @@ def check_policy(document: Mapping[str, Any], *, clusterwide: bool) -> Iterator[
 
 
 def check_group(spec: Mapping[str, Any]) -> Iterator[Complaint]:
-    """Complaints of the `spec` of a CiliumCIDRGroup."""
-    for number, each in enumerate(spec.get("externalCIDRs") or ()):
-        yield from network(("spec", "externalCIDRs", number), each)
+    """Validate the `spec` of a CiliumCIDRGroup."""
+    for index, each in enumerate(spec.get("externalCIDRs") or ()):
+        yield from network(("spec", "externalCIDRs", index), each)
 
 
 def _spec(path: FieldPath, spec: Mapping[str, Any], clusterwide: bool) -> Iterator[Complaint]:
     subjects = [key for key in ("endpointSelector", "nodeSelector") if spec.get(key) is not None]
     if len(subjects) != 1:
-        yield Complaint(
-            path, "a policy needs an endpointSelector or a nodeSelector, and not both", "{} selects all pods"
-        )
+        yield Complaint(path, "exactly one of endpointSelector and nodeSelector is required", "{} selects all pods")
     for key in subjects:
         yield from label_selector((*path, key), spec[key], sources=True)
     if "nodeSelector" in subjects and not clusterwide:
@@ -44,69 +42,67 @@ def _spec(path: FieldPath, spec: Mapping[str, Any], clusterwide: bool) -> Iterat
     if not any(spec.get(section) for section in _SECTIONS):
         yield Complaint(
             path,
-            "a policy without any rule has no effect, and newer releases refuse it",
-            "`ingress: [{}]` denies all that comes in, `egress: [{}]` all that goes out",
+            "a policy without rules has no effect; newer releases reject it",
+            "`ingress: [{}]` denies all ingress, `egress: [{}]` all egress",
         )
     for section in _SECTIONS:
-        for number, rule in enumerate(spec.get(section) or ()):
-            yield from _rule((*path, section, number), rule or {}, section, clusterwide)
+        for index, rule in enumerate(spec.get(section) or ()):
+            yield from _rule((*path, section, index), rule or {}, section, clusterwide)
 
 
 def _rule(path: FieldPath, rule: Mapping[str, Any], section: str, clusterwide: bool) -> Iterator[Complaint]:
     peers = [key for key in rule if key not in _NO_PEERS and rule[key] is not None]
     if len(peers) > 1:
-        yield Complaint(
-            path, f"one rule names one sort of peer, this has {' and '.join(peers)}", "make a rule of each of them"
-        )
+        yield Complaint(path, f"a rule cannot combine {' and '.join(peers)}", "use one rule per peer type")
     if removed := [key for key in peers if key.endswith("Requires")]:
-        yield Complaint((*path, removed[0]), f"{removed[0]} was removed in Cilium 1.19", "write a deny rule")
+        yield Complaint((*path, removed[0]), f"{removed[0]} was removed in Cilium 1.19", "use a deny rule")
     for key in ("fromEndpoints", "toEndpoints"):
-        for number, selector in enumerate(rule.get(key) or ()):
-            yield from label_selector((*path, key, number), selector, sources=True)
+        for index, selector in enumerate(rule.get(key) or ()):
+            yield from label_selector((*path, key, index), selector, sources=True)
             if clusterwide:
-                yield from _outsiders((*path, key, number), selector)
+                yield from _outsiders((*path, key, index), selector)
     for key in ("fromEntities", "toEntities"):
-        for number, entity in enumerate(rule.get(key) or ()):
-            yield from one_of((*path, key, number), entity, ENTITIES)
+        for index, entity in enumerate(rule.get(key) or ()):
+            yield from one_of((*path, key, index), entity, ENTITIES)
     for key in ("fromCIDR", "toCIDR"):
-        for number, cidr in enumerate(rule.get(key) or ()):
-            yield from network((*path, key, number), cidr)
+        for index, cidr in enumerate(rule.get(key) or ()):
+            yield from network((*path, key, index), cidr)
     for key in ("fromCIDRSet", "toCIDRSet"):
-        for number, each in enumerate(rule.get(key) or ()):
-            yield from _cidr_set((*path, key, number), each or {})
+        for index, each in enumerate(rule.get(key) or ()):
+            yield from _cidr_set((*path, key, index), each or {})
     if rule.get("toPorts") and rule.get("icmps"):
-        yield Complaint((*path, "icmps"), "icmps stand in a rule without toPorts")
+        yield Complaint((*path, "icmps"), "a rule cannot combine icmps and toPorts")
     yield from _ports((*path, "toPorts"), rule, section)
 
 
 def _cidr_set(path: FieldPath, item: Mapping[str, Any]) -> Iterator[Complaint]:
-    said = [key for key in ("cidr", "cidrGroupRef", "cidrGroupSelector") if item.get(key) is not None]
-    if len(said) != 1:
-        yield Complaint(path, "an entry has exactly one of cidr, cidrGroupRef and cidrGroupSelector")
-    elif said == ["cidr"]:
+    present = [key for key in ("cidr", "cidrGroupRef", "cidrGroupSelector") if item.get(key) is not None]
+    if len(present) != 1:
+        yield Complaint(path, "exactly one of cidr, cidrGroupRef and cidrGroupSelector is required")
+    elif present == ["cidr"]:
         yield from block(path, item["cidr"], item.get("except") or ())
 
 
 def _ports(path: FieldPath, rule: Mapping[str, Any], section: str) -> Iterator[Complaint]:
     items = rule.get("toPorts") or ()
-    for number, item in enumerate(items):
+    for index, item in enumerate(items):
         ports = (item or {}).get("ports") or ()
         if len(ports) > _MOST_PORTS:
-            yield Complaint((*path, number, "ports"), f"more than {_MOST_PORTS} ports")
+            yield Complaint((*path, index, "ports"), f"more than {_MOST_PORTS} ports")
         if section.endswith("Deny") and (item or {}).get("rules"):
-            yield Complaint((*path, number, "rules"), "rules that deny end at layer 4")
-        for place, port in enumerate(ports):
-            where = (*path, number, "ports", place)
+            yield Complaint((*path, index, "rules"), "deny rules do not support L7 rules")
+        for port_index, port in enumerate(ports):
+            port_path = (*path, index, "ports", port_index)
             if port.get("protocol") is not None:
-                yield from one_of((*where, "protocol"), port["protocol"], _PROTOCOLS)
-            yield from port_number((*where, "port"), port.get("port", 0), lowest=0)
+                yield from one_of((*port_path, "protocol"), port["protocol"], _PROTOCOLS)
+            yield from port_number((*port_path, "port"), port.get("port", 0), lowest=0)
             first, last = str(port.get("port", "")), str(port.get("endPort") or "")
             if first.isdecimal() and last.isdecimal() and int(last) < int(first):
-                yield Complaint((*where, "endPort"), f"endPort {last} is below port {first}")
+                yield Complaint((*port_path, "endPort"), f"endPort {last} is below port {first}")
 
 
 def _outsiders(path: FieldPath, selector: Any) -> Iterator[Complaint]:
-    """A clusterwide peer that is chosen by a negated namespace means whoever has none, too."""
+    """Warn about a negated namespace in a clusterwide policy, which also matches non-namespaced identities."""
     expressions = [
         each
         for each in (selector or {}).get("matchExpressions") or ()
@@ -116,7 +112,7 @@ def _outsiders(path: FieldPath, selector: Any) -> Iterator[Complaint]:
     if operators and operators <= {"NotIn", "DoesNotExist"}:
         yield Complaint(
             path,
-            "up to Cilium 1.18 this also means the world, hosts and remote nodes, which are in no namespace",
+            "up to Cilium 1.18 the selector also matches world, host and remote-node, which have no namespace",
             f"add an expression {{key: {expressions[0]['key']}, operator: Exists}}",
             check="matches-non-namespaced",
         )

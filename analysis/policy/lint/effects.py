@@ -1,4 +1,4 @@
-"""What remains of policies without the rules that never match: do they still let anything through, and DNS?"""
+"""Detect policy manifests that unintentionally deny all traffic or block DNS."""
 
 from __future__ import annotations
 
@@ -38,13 +38,13 @@ _CILIUM_KINDS = (PolicyKind.CILIUM_NETWORK_POLICY, PolicyKind.CILIUM_CLUSTERWIDE
 
 @dataclass(frozen=True)
 class Effect:
-    """What a policy comes to.
+    """The unintended effects of a policy.
 
     Attributes:
-        denied: directions in which nothing is let through, though it meant to open or to close but some of it.
-        denies_some: rules that deny are all that it has there: it meant to leave the rest open.
-        dns_blocked: its pods may open some connections, and DNS is not among them.
-        dns_forgotten: no rule is about DNS, not even one of those that never match.
+        denied: directions in which all traffic is denied although the rules allow or deny only some of it.
+        denies_some: the policy has only deny rules in those directions.
+        dns_blocked: some egress is allowed, but DNS is not.
+        dns_forgotten: no rule allows DNS, not even a dead one.
     """
 
     policy: Policy
@@ -56,7 +56,7 @@ class Effect:
 
 @dataclass(frozen=True)
 class _Opening:
-    """A rule that lets something through, for good or (`passes`) to the tiers behind its own."""
+    """An Allow rule, or a Pass rule if `passes` is set."""
 
     direction: Direction
     works: bool
@@ -66,13 +66,11 @@ class _Opening:
 
 @dataclass(frozen=True)
 class _View:
-    """A policy as far as this question goes.
+    """An engine-independent summary of a policy.
 
     Attributes:
-        subject: of its product's own sort.
-        policed: directions in which its pods get what is allowed, and no more.
-        narrowed: those of them in which it denies something, and not everything.
-        place: of its tier among the others.
+        policed: directions in default deny.
+        narrowed: directions whose deny rules match only some traffic.
     """
 
     policy: Policy
@@ -83,7 +81,7 @@ class _View:
     place: float = DEFAULT_PLACE
 
     def meets(self, other: _View) -> bool:
-        """Whether some pod may be selected by both. Across products that is taken for granted."""
+        """Return whether both may select the same pod. Selectors of different engines are assumed to overlap."""
         if self is other or self.policy.cluster != other.policy.cluster:
             return self is other
         if isinstance(self.subject, CalicoSelector) and isinstance(other.subject, CalicoSelector):
@@ -93,47 +91,40 @@ class _View:
         return True
 
     def opens(self, direction: Direction, *, dns: bool = False, behind: float | None = None) -> bool:
-        """Whether some rule that works lets something through, or lets DNS through.
+        """Return whether an effective rule allows any traffic or, with `dns`, DNS traffic.
 
-        Args:
-            direction: which way.
-            dns: DNS is asked about.
-            behind: as seen from a tier in that place: what comes later does not help it, nor what was only passed on.
+        If `up_to_tier` is a tier order, ignore later tiers and the Pass rules of earlier tiers.
         """
         if behind is not None and self.place > behind:
             return False
-        passed_on = behind is not None and self.place < behind
+        earlier_tier = behind is not None and self.place < behind
         return any(
-            each.works and each.direction is direction and (each.dns or not dns) and not (each.passes and passed_on)
+            each.works and each.direction is direction and (each.dns or not dns) and not (each.passes and earlier_tier)
             for each in self.openings
         )
 
 
 def effects(world: World, dead: Collection[tuple[str, str]]) -> Iterator[Effect]:
-    """What the world's policies come to, those of which something is to be said.
-
-    Args:
-        world: of manifests.
-        dead: cluster and name of the rules that never match.
-    """
-    views = [view for policy in world.policies for view in _views(policy, world, dead)]
-    overlaps = Overlaps([demands_of(view.subject) for view in views])
-    for view in views:
-        near = [views[number] for number in numbers_of(overlaps.near(demands_of(view.subject)))]
+    """Yield an entry per policy with unintended effects. `dead` holds the (cluster, path) of the dead rules."""
+    summaries = [summary for policy in world.policies for summary in _views(policy, world, dead)]
+    overlaps = Overlaps([demands_of(summary.subject) for summary in summaries])
+    for summary in summaries:
+        candidates = [summaries[number] for number in numbers_of(overlaps.near(demands_of(summary.subject)))]
         denied = tuple(
             direction
             for direction in Direction
-            if direction in view.policed
-            and (direction in view.narrowed or any(each.direction is direction for each in view.openings))
-            and not any(other.opens(direction, behind=view.place) and other.meets(view) for other in near)
+            if direction in summary.policed
+            and (direction in summary.narrowed or any(each.direction is direction for each in summary.openings))
+            and not any(other.opens(direction, behind=summary.place) and other.meets(summary) for other in candidates)
         )
-        dns_blocked = view.opens(Direction.EGRESS) and not any(
-            other.opens(Direction.EGRESS, dns=True, behind=view.place) and other.meets(view) for other in near
+        dns_blocked = summary.opens(Direction.EGRESS) and not any(
+            other.opens(Direction.EGRESS, dns=True, behind=summary.place) and other.meets(summary)
+            for other in candidates
         )
         if denied or dns_blocked:
-            denies_some = not any(each.direction in denied for each in view.openings)
-            forgotten = not any(each.dns for each in view.openings if each.direction is Direction.EGRESS)
-            yield Effect(view.policy, denied, denies_some, dns_blocked, forgotten)
+            deny_only = not any(each.direction in denied for each in summary.openings)
+            dns_rule_missing = not any(each.dns for each in summary.openings if each.direction is Direction.EGRESS)
+            yield Effect(summary.policy, denied, deny_only, dns_blocked, dns_rule_missing)
 
 
 def _views(policy: Policy, world: World, dead: Collection[tuple[str, str]]) -> Iterator[_View]:
@@ -143,57 +134,66 @@ def _views(policy: Policy, world: World, dead: Collection[tuple[str, str]]) -> I
     elif policy.kind is PolicyKind.KUBERNETES_NETWORK_POLICY:
         yield _of_unit(network_policy.unit_of(policy, name), name, dead)
     elif policy.kind in _CILIUM_KINDS:
-        yield from (_of_unit(unit, name, dead) for unit in units_of(policy, name, world) if _selects_pods(unit))
+        yield from (_of_unit(spec, name, dead) for spec in units_of(policy, name, world) if _selects_pods(spec))
 
 
-def _selects_pods(unit: Unit) -> bool:
-    """Not so for a contradiction, nor for Cilium's own health and ingress endpoints, which send no DNS queries."""
-    required = {each.key for each in unit.subject if each.operator in (Operator.IN, Operator.EXISTS)}
-    return not conflict(unit.subject) and required.isdisjoint({f"{RESERVED}health", f"{RESERVED}ingress"})
+def _selects_pods(spec: Unit) -> bool:
+    """Exclude unsatisfiable selectors and Cilium's health and ingress endpoints, which send no DNS queries."""
+    required = {each.key for each in spec.subject if each.operator in (Operator.IN, Operator.EXISTS)}
+    return not conflict(spec.subject) and required.isdisjoint({f"{RESERVED}health", f"{RESERVED}ingress"})
 
 
 def _of_calico(policy: Policy, world: World, dead: Collection[tuple[str, str]]) -> Iterator[_View]:
-    read = calico_rules.read_policy(policy)
-    if read.is_normal:
-        openings = tuple(
+    parsed = calico_rules.read_policy(policy)
+    if parsed.is_normal:
+        allow_rules = tuple(
             _Opening(
                 direction,
                 (policy.cluster, rule.name) not in dead,
                 _asks_dns(rule),
                 passes=rule.action is calico_rules.Action.PASS,
             )
-            for direction, rules in read.rules.items()
+            for direction, rules in parsed.rules.items()
             for rule in rules
             if rule.action in (calico_rules.Action.ALLOW, calico_rules.Action.PASS)
         )
-        denials = {
+        deny_rules = {
             direction: [rule for rule in rules if rule.action is calico_rules.Action.DENY]
-            for direction, rules in read.rules.items()
+            for direction, rules in parsed.rules.items()
         }
-        narrowed = frozenset(
-            direction for direction, rules in denials.items() if rules and not any(rule.is_about_all for rule in rules)
+        partial_deny = frozenset(
+            direction
+            for direction, rules in deny_rules.items()
+            if rules and not any(rule.is_about_all for rule in rules)
         )
-        place, drops = tier_place(world, policy.cluster, read.tier)
-        yield _View(policy, read.selector, read.types if drops else frozenset(), openings, narrowed, place)
+        tier_order, default_deny = tier_place(world, policy.cluster, parsed.tier)
+        yield _View(
+            policy,
+            parsed.selector,
+            parsed.types if default_deny else frozenset(),
+            allow_rules,
+            partial_deny,
+            tier_order,
+        )
 
 
 def _asks_dns(rule: calico_rules.Rule) -> bool:
     if not rule.protocols & calico_rules.protocol_bit(Protocol.UDP) or DNS_PORT not in rule.destination.numbers:
         return bool(rule.destination.ports and rule.destination.ports.names)
-    known = rule.peer.peer.known
-    return rule.destination.ports is not None or known is None or known.matches(_CALICO_DNS)
+    selector = rule.peer.peer.known
+    return rule.destination.ports is not None or selector is None or selector.matches(_CALICO_DNS)
 
 
-def _of_unit(unit: Unit, cluster_name: str, dead: Collection[tuple[str, str]]) -> _View:
-    cluster = unit.policy.cluster
-    openings = tuple(
+def _of_unit(spec: Unit, cluster_name: str, dead: Collection[tuple[str, str]]) -> _View:
+    cluster = spec.policy.cluster
+    allow_rules = tuple(
         _Opening(rule.direction, (cluster, rule.path) not in dead, _lets_dns(rule.ports, rule.peers, cluster_name))
-        for rule in unit.rules
+        for rule in spec.rules
         if not rule.deny and not rule.hollow
     )
-    denying = {rule.direction for rule in unit.rules if rule.deny}
-    outright = {rule.direction for rule in unit.rules if rule.hollow or (rule.deny and _is_about_all(rule))}
-    return _View(unit.policy, unit.subject, unit.isolates, openings, frozenset(denying - outright))
+    denying = {rule.direction for rule in spec.rules if rule.deny}
+    deny_all = {rule.direction for rule in spec.rules if rule.hollow or (rule.deny and _is_about_all(rule))}
+    return _View(spec.policy, spec.subject, spec.isolates, allow_rules, frozenset(denying - deny_all))
 
 
 def _is_about_all(rule: Rule) -> bool:

@@ -1,4 +1,4 @@
-"""What the linter can find: each sort with its name, how grave it is, and what it means."""
+"""Define the linter's rule ids, severities and finding type."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from enum import Enum
 
 
 class Level(str, Enum):
-    """How grave a finding is. An error or a warning makes the exit code 1."""
+    """The severity of a finding. Errors and warnings cause exit code 1."""
 
     ERROR = "error"
     WARNING = "warning"
@@ -17,14 +17,13 @@ class Level(str, Enum):
 
 @dataclass(frozen=True)
 class Finding:
-    """Something in a file that its author would want to know.
+    """A problem in a manifest.
 
     Attributes:
-        check: which sort it is, one of `CHECKS`.
-        object: kind and name of the object that it is about.
-        place: where in the object ("ingress rule 1"), "" for all of it.
-        detail: more about it, in whole sentences.
-        remedy: what to do, "" where the message says it.
+        check: rule id, a key of `CHECKS`.
+        object: kind and name of the object.
+        place: location in the object, such as "ingress rule 1"; "" for the entire object.
+        detail: further explanation, in complete sentences.
     """
 
     check: str
@@ -39,39 +38,39 @@ class Finding:
 
 
 CHECKS: Mapping[str, tuple[Level, str]] = {
-    "not-yaml": (Level.ERROR, "The file cannot be read as YAML."),
-    "no-object": (Level.ERROR, "A document is no Kubernetes object."),
-    "unknown-version": (Level.ERROR, "The API has no such kind in that version."),
-    "repeated-field": (Level.ERROR, "A field is written twice; only the last counts."),
-    "unknown-field": (Level.ERROR, "The kind has no such field; a server may drop it without a word."),
-    "invalid": (Level.ERROR, "The API or the engine refuses it."),
-    "unsatisfiable-selector": (Level.ERROR, "No labels whatever can match."),
-    "unsatisfiable-by-implicit-labels": (Level.WARNING, "No object can match with the labels it gets by itself."),
-    "contradictory-ports": (Level.ERROR, "The ports that it names are all left out again."),
-    "contradictory-nets": (Level.ERROR, "The addresses that it names are all left out again."),
-    "contradictory-protocol": (Level.ERROR, "The protocol that it names is left out again."),
-    "contradictory-ip-version": (Level.ERROR, "The IP version does not fit the rest of the rule."),
-    "catch-all-in-not-nets": (Level.ERROR, "A notNets of all addresses makes Calico ignore the rule."),
-    "cidr-covers-only-managed-endpoints": (Level.ERROR, "Cilium never matches a pod by its address."),
-    "shadowed": (Level.WARNING, "An earlier rule takes all that it would match."),
-    "covered-by-deny": (Level.WARNING, "A denial takes all that it would allow."),
-    "direction-not-in-types": (Level.WARNING, "Rules of a direction that the policy does not take part in."),
-    "empty-peer-list": (Level.WARNING, "A list of peers that is there and empty means nobody."),
-    "empty-rule": (Level.NOTE, "In Cilium a rule that says nothing allows nothing."),
-    "entity-none": (Level.NOTE, "The entity none is nobody."),
-    "staged-not-enforced": (Level.NOTE, "A staged policy is shown, never enforced."),
-    "named-port-undefined": (Level.WARNING, "No container has a port of that name."),
-    "no-matching-peers": (Level.NOTE, "Nobody has these labels today."),
-    "selects-no-endpoints": (Level.WARNING, "The policy selects no pod that there is."),
-    "denies-everything": (Level.WARNING, "None of its rules lets anything through, so what remains is denial."),
-    "dns-blocked": (Level.WARNING, "Pods that may not ask DNS cannot find anybody by name."),
-    "selects-host-endpoints": (Level.WARNING, "Without a namespaceSelector it polices the nodes themselves too."),
-    "matches-non-namespaced": (Level.WARNING, "A negated namespace also means whoever is in no namespace."),
-    "impossible-value": (Level.WARNING, "No Kubernetes label can have that value."),
+    "not-yaml": (Level.ERROR, "The file is not valid YAML."),
+    "no-object": (Level.ERROR, "The document is not a Kubernetes object."),
+    "unknown-version": (Level.ERROR, "The kind does not exist in this API version."),
+    "repeated-field": (Level.ERROR, "Duplicate field; only the last value is used."),
+    "unknown-field": (Level.ERROR, "Unknown field; the API server may prune it silently."),
+    "invalid": (Level.ERROR, "The API server or the policy engine rejects the object."),
+    "unsatisfiable-selector": (Level.ERROR, "No label set can match the selector."),
+    "unsatisfiable-by-implicit-labels": (Level.WARNING, "The selector conflicts with labels that Calico sets."),
+    "contradictory-ports": (Level.ERROR, "The rule excludes all of its ports."),
+    "contradictory-nets": (Level.ERROR, "The rule excludes all of its CIDRs."),
+    "contradictory-protocol": (Level.ERROR, "The rule excludes its own protocol."),
+    "contradictory-ip-version": (Level.ERROR, "The rule mixes IPv4 and IPv6 criteria."),
+    "catch-all-in-not-nets": (Level.ERROR, "A /0 CIDR in notNets makes Calico ignore the rule."),
+    "cidr-covers-only-managed-endpoints": (Level.ERROR, "Cilium does not match pods by CIDR."),
+    "shadowed": (Level.WARNING, "Earlier rules or tiers decide all traffic that the rule matches."),
+    "covered-by-deny": (Level.WARNING, "A deny rule matches all traffic that the rule allows."),
+    "direction-not-in-types": (Level.WARNING, "The direction of the rules is not in the policy's types."),
+    "empty-peer-list": (Level.WARNING, "In Cilium, an empty peer list matches nothing."),
+    "empty-rule": (Level.NOTE, "In Cilium, an empty rule matches nothing."),
+    "entity-none": (Level.NOTE, 'The entity "none" matches nothing.'),
+    "staged-not-enforced": (Level.NOTE, "Staged policies are not enforced."),
+    "named-port-undefined": (Level.WARNING, "No container defines the named port."),
+    "no-matching-peers": (Level.NOTE, "The rule matches no existing endpoint."),
+    "selects-no-endpoints": (Level.WARNING, "The policy selects no existing endpoint."),
+    "denies-everything": (Level.WARNING, "No effective rule allows traffic, so the default deny applies to all of it."),
+    "dns-blocked": (Level.WARNING, "The selected pods cannot send DNS queries."),
+    "selects-host-endpoints": (Level.WARNING, "Without a namespaceSelector, the policy also selects host endpoints."),
+    "matches-non-namespaced": (Level.WARNING, "A negated namespace selector also matches peers without a namespace."),
+    "impossible-value": (Level.WARNING, "The value is not a valid Kubernetes label value."),
 }
-"""Every sort of finding: how grave it is, and what it means."""
+"""(severity, description) by rule id."""
 
 
 def finding(check: str, file: str, line: int, title: str, message: str) -> Finding:
-    """A finding of a sort, with that sort's level."""
+    """Create a finding with the severity of its rule."""
     return Finding(check, CHECKS[check][0], file, line, title, message)

@@ -1,4 +1,4 @@
-"""The pods of a cluster as `kubectl get` writes them down, for what depends on who is there today."""
+"""Parse `kubectl get` output into the pod inventory for `policy lint --endpoints`."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ _ENDED = ("Succeeded", "Failed")
 
 
 class InventoryError(ValueError):
-    """The text is no list of objects."""
+    """The inventory cannot be parsed or contains no pods."""
 
 
 @dataclass(frozen=True)
 class PodInventory:
-    """Pods, and the labels that they inherit; everything is of the cluster "" (its manifests have none either)."""
+    """Pods and their inherited labels, keyed as in `World`. The cluster name is "", as it is for manifests."""
 
     endpoints: tuple[Endpoint, ...] = ()
     namespaces: Mapping[tuple[str, str], Mapping[str, str]] = field(default_factory=dict)
@@ -29,17 +29,15 @@ class PodInventory:
 
 
 def read_inventory(text: str) -> PodInventory:
-    """Pods, namespaces and service accounts out of YAML or JSON; other objects are left aside.
+    """Parse the pods, namespaces and service accounts in a YAML or JSON text.
 
     Raises:
-        InventoryError: it is neither, or has no pods.
+        InventoryError: the text is malformed or has no active pod with an IPv4 address.
     """
     objects = list(_objects(_parsed(text)))
     pods = tuple(endpoint for each in objects if each.get("kind") == "Pod" for endpoint in _endpoint(each))
     if not pods:
-        raise InventoryError(
-            "there is no pod in it; `kubectl get pods,namespaces,serviceaccounts -A -o json` makes one"
-        )
+        raise InventoryError("no pods found; use `kubectl get pods,namespaces,serviceaccounts -A -o json`")
     return PodInventory(
         endpoints=pods,
         namespaces={("", _name(each)): _labels(each) for each in objects if each.get("kind") == "Namespace"},
@@ -57,7 +55,7 @@ def _parsed(text: str) -> list[Any]:
             return [json.loads(text)]
         return list(yaml.load_all(text, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader)))
     except (ValueError, yaml.YAMLError) as error:
-        raise InventoryError(f"it cannot be read as YAML or JSON: {error}") from error
+        raise InventoryError(f"invalid YAML or JSON: {error}") from error
 
 
 def _objects(documents: list[Any]) -> Iterator[Mapping[str, Any]]:
@@ -69,7 +67,7 @@ def _objects(documents: list[Any]) -> Iterator[Mapping[str, Any]]:
 
 
 def _endpoint(pod: Mapping[str, Any]) -> Iterator[Endpoint]:
-    """The pod as an endpoint; nothing for one that has ended, or has no IPv4 address yet."""
+    """Yield the pod's endpoint unless the pod has terminated or has no IPv4 address."""
     spec, status = pod.get("spec") or {}, pod.get("status") or {}
     if status.get("phase") in _ENDED or not status.get("podIP"):
         return

@@ -1,4 +1,4 @@
-"""YAML and JSON files as Kubernetes objects that remember the line of every field."""
+"""Parse YAML and JSON manifests into Kubernetes objects with the line number of every field."""
 
 from __future__ import annotations
 
@@ -18,27 +18,26 @@ from analysis.policy.read import ApiObject
 
 _LOADER: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 _CALICOCTL = "projectcalico.org/v3"
-"""calicoctl takes a bare list of such objects; kubectl takes no bare list."""
+"""calicoctl accepts a bare YAML list of such objects; kubectl does not."""
 
 _TEMPLATE = re.compile(r"{{.*}}")
 _MEANINGS = {
-    "mapping values are not allowed": "a colon stands where none may: the line is indented otherwise than its "
-    "neighbours, or a text with a colon in it needs quotes",
-    r"\btab\b|'\\t'": "YAML is indented with blanks, never with tabs",
-    "<block end>|expected key|expected '-'": "the line is indented otherwise than those that it belongs to",
-    "expected ':'": "a field needs a colon, and a blank after it",
-    "cannot start any token": "a text that begins with such a character needs quotes",
+    "mapping values are not allowed": "check the indentation, and quote strings that contain a colon",
+    r"\btab\b|'\\t'": "indent with spaces, not tabs",
+    "<block end>|expected key|expected '-'": "check the indentation",
+    "expected ':'": "add a colon and a space after the key",
+    "cannot start any token": "quote strings that start with this character",
 }
-"""What YAML's readers complain of, and what is mostly behind it."""
+"""Remedies by pattern of the YAML parser's error message."""
 
 
 @dataclass(frozen=True)
 class Manifest:
-    """An object of a file.
+    """One object in a manifest file.
 
     Attributes:
-        lines: of its fields, counted from 1; those of a list's entries too.
-        twice: fields that are written twice in the same place, of which readers keep the last.
+        lines: the 1-based line number of each field and list item.
+        twice: paths of duplicate keys; parsers keep the last value.
     """
 
     file: str
@@ -48,18 +47,18 @@ class Manifest:
 
     @property
     def object(self) -> ApiObject:
-        """It as an object of an API."""
+        """The manifest as an API object."""
         return ApiObject("", self.document, f"{self.file}:{self.line()}")
 
     @property
     def title(self) -> str:
-        """Its kind and name, as a reader knows it."""
-        read = self.object
-        namespace = read.metadata.get("namespace")
-        return f"{read.kind or 'object'} {f'{namespace}/' if namespace else ''}{read.name or '(no name)'}"
+        """The display name: "KIND [NAMESPACE/]NAME"."""
+        api_object = self.object
+        namespace = api_object.metadata.get("namespace")
+        return f"{api_object.kind or 'object'} {f'{namespace}/' if namespace else ''}{api_object.name or '(no name)'}"
 
     def line(self, *path: str | int) -> int:
-        """The line of a field, or of the nearest one around it."""
+        """Return the line of a field or, if it is absent, of its nearest ancestor."""
         for length in range(len(path), -1, -1):
             if (line := self.lines.get(path[:length])) is not None:
                 return line
@@ -68,7 +67,7 @@ class Manifest:
 
 @dataclass
 class _Marks:
-    """What a walk over the nodes of a document collects."""
+    """The line numbers and duplicate keys of a YAML document."""
 
     lines: dict[FieldPath, int] = field(default_factory=dict)
     twice: list[FieldPath] = field(default_factory=list)
@@ -78,35 +77,30 @@ class _Marks:
         if isinstance(node, yaml.MappingNode):
             seen = set()
             for key, value in node.value:
-                inner = (*path, str(key.value))
-                self.lines[inner] = key.start_mark.line + 1
-                if inner in seen:
-                    self.twice.append(inner)
-                seen.add(inner)
-                self.walk(value, inner)
+                child_path = (*path, str(key.value))
+                self.lines[child_path] = key.start_mark.line + 1
+                if child_path in seen:
+                    self.twice.append(child_path)
+                seen.add(child_path)
+                self.walk(value, child_path)
         elif isinstance(node, yaml.SequenceNode):
-            for number, value in enumerate(node.value):
-                self.walk(value, (*path, number))
+            for index, value in enumerate(node.value):
+                self.walk(value, (*path, index))
 
 
 def read_manifests(file: str, text: str) -> Iterator[Manifest | Finding]:
-    """The objects of a file, those in Lists one by one; a finding for what is no object.
-
-    Args:
-        file: its name, for findings.
-        text: what is in it: YAML of one or many documents, or JSON.
-    """
+    """Yield the objects in a multi-document YAML or JSON text, expanding Lists, and a finding for malformed input."""
     try:
         for node in _documents(text):
-            marks = _Marks()
-            marks.walk(node, ())
-            yield from _objects(file, SafeConstructor().construct_document(node), marks)
+            source_map = _Marks()
+            source_map.walk(node, ())
+            yield from _objects(file, SafeConstructor().construct_document(node), source_map)
     except yaml.YAMLError as error:
         yield _unreadable(file, text, error)
 
 
 class _RedefiningLoader(yaml.SafeLoader):
-    """Lets an anchor be defined again, as YAML 1.2.2 (3.2.2.2) and Go's parsers do and PyYAML does not."""
+    """Allows redefining an anchor, as YAML 1.2.2 (3.2.2.2) and Go's parsers do and PyYAML does not."""
 
     def compose_node(self, parent: yaml.Node | None, index: int) -> yaml.Node | None:
         event = self.peek_event()  # type: ignore[no-untyped-call]
@@ -116,7 +110,7 @@ class _RedefiningLoader(yaml.SafeLoader):
 
 
 def _documents(text: str) -> Iterator[yaml.Node]:
-    """By libyaml, which is much faster, up to the first document that it cannot compose."""
+    """Compose with libyaml, which is much faster, and fall back to Python at the first document that it rejects."""
     done = 0
     try:
         for node in yaml.compose_all(text, _LOADER):
@@ -127,44 +121,45 @@ def _documents(text: str) -> Iterator[yaml.Node]:
 
 
 def _unreadable(file: str, text: str, error: yaml.YAMLError) -> Finding:
-    """What keeps a text from being YAML: where its reader stopped, and what is mostly behind that."""
     mark = getattr(error, "problem_mark", None) or getattr(error, "context_mark", None)
     line = min(mark.line, text.rstrip().count("\n")) + 1 if mark else 1
     if _TEMPLATE.search(text):
-        found = finding("not-yaml", file, line, "", "this is a template, and no manifest yet")
-        return replace(found, remedy="lint what it makes: `helm template CHART | meshproof policy lint -`")
+        result = finding("not-yaml", file, line, "", "the file is an unrendered template")
+        return replace(result, remedy="render it first: `helm template CHART | meshproof policy lint -`")
     problem = str(getattr(error, "problem", None) or error)
-    found = finding("not-yaml", file, line, "", f"this cannot be read as YAML: {problem}")
-    return replace(found, remedy=next((told for words, told in _MEANINGS.items() if re.search(words, problem)), ""))
+    result = finding("not-yaml", file, line, "", f"invalid YAML: {problem}")
+    return replace(
+        result, remedy=next((hint for pattern, hint in _MEANINGS.items() if re.search(pattern, problem)), "")
+    )
 
 
 def _is_object(item: Any) -> bool:
     return isinstance(item, Mapping) and "kind" in item
 
 
-def _objects(file: str, document: Any, marks: _Marks) -> Iterator[Manifest | Finding]:
+def _objects(file: str, document: Any, source_map: _Marks) -> Iterator[Manifest | Finding]:
     if document is None or (isinstance(document, list) and not any(map(_is_object, document))):
-        return  # nothing, or a list of something else: patches, steps of a pipeline
+        return  # empty, or an unrelated list such as a JSON patch
     if isinstance(document, list) and all(
         _is_object(each) and each.get("apiVersion") == _CALICOCTL for each in document
     ):
-        yield from _items(file, document, marks, ())
+        yield from _items(file, document, source_map, ())
         return
     if not isinstance(document, Mapping):
-        yield finding("no-object", file, marks.lines[()], "", "this is no Kubernetes object: no apiVersion, no kind")
+        yield finding("no-object", file, source_map.lines[()], "", "not a Kubernetes object: no apiVersion or kind")
         return
     items = document.get("items")
     if not (str(document.get("kind", "")).endswith("List") and isinstance(items, list)):
-        yield Manifest(file, document, marks.lines, tuple(marks.twice))
+        yield Manifest(file, document, source_map.lines, tuple(source_map.twice))
         return
-    yield from _items(file, items, marks, ("items",))
+    yield from _items(file, items, source_map, ("items",))
 
 
-def _items(file: str, items: list[Any], marks: _Marks, at: FieldPath) -> Iterator[Manifest | Finding]:
-    for number, item in enumerate(items):
-        prefix, depth = (*at, number), len(at) + 1
+def _items(file: str, items: list[Any], source_map: _Marks, parent: FieldPath) -> Iterator[Manifest | Finding]:
+    for index, item in enumerate(items):
+        prefix, depth = (*parent, index), len(parent) + 1
         inner = _Marks(
-            {path[depth:]: line for path, line in marks.lines.items() if path[:depth] == prefix},
-            [path[depth:] for path in marks.twice if path[:depth] == prefix],
+            {path[depth:]: line for path, line in source_map.lines.items() if path[:depth] == prefix},
+            [path[depth:] for path in source_map.twice if path[:depth] == prefix],
         )
         yield from _objects(file, item, inner)

@@ -1,4 +1,4 @@
-"""Findings for people, and for tools: text, JSON and SARIF 2.1.0."""
+"""Format lint findings as text, JSON or SARIF 2.1.0."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ _DEAD = {
     "shadowed",
     "covered-by-deny",
 }
-"""Findings about rules that never match, told together where the reason is the same."""
+"""Rule ids of dead rules, which are reported under a "can never match" headline."""
 
 
 @dataclass(frozen=True)
 class Palette:
-    """Escape sequences of a terminal; all empty for anything else."""
+    """ANSI escape sequences; all empty for plain output."""
 
     error: str = ""
     warning: str = ""
@@ -46,7 +46,7 @@ class Palette:
     end: str = ""
 
     def of(self, level: Level) -> str:
-        """The colour of a level."""
+        """Return the colour of a severity."""
         return {Level.ERROR: self.error, Level.WARNING: self.warning, Level.NOTE: self.note}[level]
 
 
@@ -54,69 +54,71 @@ PLAIN = Palette()
 COLOURED = Palette("\x1b[31;1m", "\x1b[33;1m", "\x1b[36m", "\x1b[1m", "\x1b[2m", "\x1b[0m")
 
 
-def as_text(linted: Linted, palette: Palette = PLAIN) -> str:
-    """For people: by file and object, findings of one cause as one."""
+def as_text(result: Linted, palette: Palette = PLAIN) -> str:
+    """Format findings as text, grouped by file, object and cause."""
     lines: list[str] = []
     by_object: dict[tuple[str, str], list[Finding]] = {}
-    for each in linted.findings:
-        by_object.setdefault((each.file, each.object), []).append(each)
+    for finding in result.findings:
+        by_object.setdefault((finding.file, finding.object), []).append(finding)
     for (file, title), group in by_object.items():
         if lines:
             lines.append("")
         lines.append(f"{palette.strong}{file}{palette.end}{f': {title}' if title else ''}")
-        for alike in _alike(group):
-            lines += ["", *_told(alike, palette)]
+        for same_cause in _alike(group):
+            lines += ["", *_told(same_cause, palette)]
     if lines:
         lines.append("")
-    return "\n".join([*lines, _summary(linted), ""])
+    return "\n".join([*lines, _summary(result), ""])
 
 
-def as_json(linted: Linted) -> str:
-    """For scripts: a list of findings, and how many there are of each level."""
+def as_json(result: Linted) -> str:
+    """Format findings as JSON, with counts per severity."""
     return json.dumps(
         {
             "findings": [
                 {
-                    "check": each.check,
-                    "level": each.level.value,
-                    "file": each.file,
-                    "line": each.line,
-                    "object": each.object,
-                    "place": each.place,
-                    "message": each.message,
-                    "detail": each.detail,
-                    "remedy": each.remedy,
+                    "check": finding.check,
+                    "level": finding.level.value,
+                    "file": finding.file,
+                    "line": finding.line,
+                    "object": finding.object,
+                    "place": finding.place,
+                    "message": finding.message,
+                    "detail": finding.detail,
+                    "remedy": finding.remedy,
                 }
-                for each in linted.findings
+                for finding in result.findings
             ],
-            "objects": linted.objects,
-            "others": linted.others,
-            **{f"{level.value}s": linted.count(level) for level in Level},
+            "objects": result.objects,
+            "others": result.others,
+            **{f"{level.value}s": result.count(level) for level in Level},
         },
         indent=2,
     )
 
 
-def as_sarif(linted: Linted) -> str:
-    """For code hosts, which show it beside the lines (SARIF 2.1.0)."""
-    used = sorted({each.check for each in linted.findings})
+def as_sarif(result: Linted) -> str:
+    """Format findings as a SARIF 2.1.0 log."""
+    used = sorted({finding.check for finding in result.findings})
     results = [
         {
-            "ruleId": each.check,
-            "ruleIndex": used.index(each.check),
-            "level": each.level.value,
-            "message": {"text": _one_line(each)},
+            "ruleId": finding.check,
+            "ruleIndex": used.index(finding.check),
+            "level": finding.level.value,
+            "message": {"text": _one_line(finding)},
             "locations": [
                 {
                     "physicalLocation": {
-                        "artifactLocation": {"uri": quote(each.file)},
-                        "region": {"startLine": each.line},
+                        "artifactLocation": {"uri": quote(finding.file)},
+                        "region": {"startLine": finding.line},
                     },
-                    "logicalLocations": [{"fullyQualifiedName": " ".join(filter(None, [each.object, each.place]))}],
+                    "logicalLocations": [
+                        {"fullyQualifiedName": " ".join(filter(None, [finding.object, finding.place]))}
+                    ],
                 }
             ],
         }
-        for each in linted.findings
+        for finding in result.findings
     ]
     rules = [
         {
@@ -132,63 +134,65 @@ def as_sarif(linted: Linted) -> str:
 
 
 def _alike(group: Iterable[Finding]) -> list[list[Finding]]:
-    """Findings that one cause has, in the order of the first of each."""
+    """Group findings by cause, sorted by severity and line."""
     causes: dict[tuple[str, str, str], list[Finding]] = {}
-    for each in group:
-        causes.setdefault((each.check, each.message, each.remedy), []).append(each)
-    return sorted(causes.values(), key=lambda alike: (list(Level).index(alike[0].level), alike[0].line))
+    for finding in group:
+        causes.setdefault((finding.check, finding.message, finding.remedy), []).append(finding)
+    return sorted(causes.values(), key=lambda same_cause: (list(Level).index(same_cause[0].level), same_cause[0].line))
 
 
-def _told(alike: list[Finding], palette: Palette) -> Iterator[str]:
-    first = alike[0]
-    where = f"line{'' if len(alike) == 1 else 's'} {listed([each.line for each in alike], limit=8)}"
-    headline, *sentences = _sentences(first, _rules(alike))
+def _told(findings: list[Finding], palette: Palette) -> Iterator[str]:
+    first = findings[0]
+    location = f"line{'' if len(findings) == 1 else 's'} {listed([finding.line for finding in findings], limit=8)}"
+    headline, *sentences = _sentences(first, _rules(findings))
     colour = palette.of(first.level)
-    yield f"{_INDENT}{colour}{first.level.value}{palette.end} {palette.dim}{where}{palette.end}"
+    yield f"{_INDENT}{colour}{first.level.value}{palette.end} {palette.dim}{location}{palette.end}"
     yield from (f"{_INDENT * 2}{palette.strong}{line}{palette.end}" for line in wrap(headline, _WIDTH))
     for sentence in sentences:
-        whole = _QUOTED.sub(lambda found: found[0].replace(" ", _HARD_BLANK), sentence)
-        lines = wrap(whole, _WIDTH, initial_indent=_INDENT * 2, subsequent_indent=_INDENT * 2, break_on_hyphens=False)
+        protected = _QUOTED.sub(lambda match: match[0].replace(" ", _HARD_BLANK), sentence)
+        lines = wrap(
+            protected, _WIDTH, initial_indent=_INDENT * 2, subsequent_indent=_INDENT * 2, break_on_hyphens=False
+        )
         yield from (line.replace(_HARD_BLANK, " ") for line in lines)
 
 
-def _sentences(each: Finding, rules: str) -> list[str]:
-    """What is told of a finding: the headline, and whole sentences."""
-    if each.check in _DEAD and " rule " in each.place:
-        headline, details = f"{rules} can never match", [each.message, each.detail, each.remedy]
+def _sentences(finding: Finding, rules: str) -> list[str]:
+    """Return the headline followed by the detail sentences."""
+    if finding.check in _DEAD and " rule " in finding.place:
+        headline, details = f"{rules} can never match", [finding.message, finding.detail, finding.remedy]
     else:
-        headline, details = _capital(each.message), [each.detail, each.remedy]
+        headline, details = _capital(finding.message), [finding.detail, finding.remedy]
     return [headline, *(f"{_capital(text)}{'' if text.endswith('.') else '.'}" for text in details if text)]
 
 
-def _rules(alike: list[Finding]) -> str:
-    """Rules by their places: "Four rules (ingress 1 and 2, egress 1 and 2)"."""
+def _rules(findings: list[Finding]) -> str:
+    """Format rule locations as "Four rules (ingress 1 and 2, egress 1 and 2)"."""
     by_section: dict[str, list[str]] = {}
-    for each in alike:
-        section, _, number = each.place.partition(" rule ")
+    for finding in findings:
+        section, _, number = finding.place.partition(" rule ")
         by_section.setdefault(section, []).append(number)
-    if len(alike) == 1:
-        return _capital(alike[0].place)
-    places = ", ".join(f"{section} {listed(numbers, limit=8)}" for section, numbers in by_section.items())
-    amount = _NUMBERS[len(alike)] if len(alike) < len(_NUMBERS) else str(len(alike))
-    return f"{amount.capitalize()} rules ({places})"
+    if len(findings) == 1:
+        return _capital(findings[0].place)
+    locations = ", ".join(f"{section} {listed(numbers, limit=8)}" for section, numbers in by_section.items())
+    amount = _NUMBERS[len(findings)] if len(findings) < len(_NUMBERS) else str(len(findings))
+    return f"{amount.capitalize()} rules ({locations})"
 
 
-def _one_line(each: Finding) -> str:
-    headline, *sentences = _sentences(each, _rules([each]))
+def _one_line(finding: Finding) -> str:
+    headline, *sentences = _sentences(finding, _rules([finding]))
     return " ".join([f"{headline}.", *sentences])
 
 
 def _capital(text: str) -> str:
-    """As a sentence begins, unless it begins with a name."""
+    """Capitalize a sentence unless it starts with an identifier."""
     return text[:1].upper() + text[1:] if _WORD.match(text) else text
 
 
-def _summary(linted: Linted) -> str:
-    if not linted.objects and not linted.findings:
-        there = f"{count(linted.others, 'object')} of other kinds" if linted.others else "no object at all"
-        return f"no network policy to look at: {there}"
-    if not linted.findings:
-        return f"{count(linted.objects, 'object')}, nothing to complain about"
-    found = [count(linted.count(level), level.value) for level in Level if linted.count(level)]
-    return listed(found) + (f" in {count(linted.objects, 'object')}" if linted.objects else "")
+def _summary(result: Linted) -> str:
+    if not result.objects and not result.findings:
+        skipped = f"{count(result.others, 'object')} of other kinds" if result.others else "no objects"
+        return f"no network policy found: {skipped}"
+    if not result.findings:
+        return f"{count(result.objects, 'object')}, no findings"
+    counts = [count(result.count(level), level.value) for level in Level if result.count(level)]
+    return listed(counts) + (f" in {count(result.objects, 'object')}" if result.objects else "")

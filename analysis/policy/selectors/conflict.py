@@ -1,4 +1,4 @@
-"""Why a selector can match nothing, in words."""
+"""Explain why a Calico selector is unsatisfiable."""
 
 from __future__ import annotations
 
@@ -25,70 +25,70 @@ from analysis.policy.selectors.terms import (
 
 
 def conflict(selector: Selector) -> str:
-    """What in a selector that can match nothing rules everything out: the smallest contradiction on one label."""
-    tests = _together(selector)
-    if tests is None:
-        return f"no labels whatever satisfy {selector.canonical}"
+    """Describe the smallest contradiction, of up to three terms, in an unsatisfiable selector."""
+    literals = _together(selector)
+    if literals is None:
+        return f"no label set satisfies {selector.canonical}"
     for size in (1, 2, 3):
-        for some in combinations(tests, size):
-            if satisfiable(both(*some)) is False:
-                return _told(some)
-    return f"no labels whatever satisfy {selector.canonical}"
+        for subset in combinations(literals, size):
+            if satisfiable(both(*subset)) is False:
+                return _told(subset)
+    return f"no label set satisfies {selector.canonical}"
 
 
 def _together(selector: Selector) -> list[Selector] | None:
-    """The tests that all must hold; None where some are alternatives."""
+    """Flatten a conjunction into literals; None if it contains a disjunction."""
     match pushed(selector):
         case And(terms):
             parts = [_together(term) for term in terms]
-            return None if None in parts else [test for part in parts if part for test in part]
+            return None if None in parts else [literal for part in parts if part for literal in part]
         case Or():
             return None
-        case test:
-            return [test]
+        case literal:
+            return [literal]
 
 
-def _told(tests: tuple[Selector, ...]) -> str:
-    match tests:
+def _told(literals: tuple[Selector, ...]) -> str:
+    match literals:
         case (Equal(key, first), Equal(_, second)):
-            return f'the label {key} cannot be "{first}" and "{second}" at once: a label has one value'
+            return f'the label {key} cannot be both "{first}" and "{second}": a label has one value'
         case (In(key, _),):
-            return f"the label {key} would have to be one of no values at all"
+            return f"the label {key} is compared with an empty set"
         case (LabelTest(key), *_) | (Not(LabelTest(key)), *_):
-            wishes = [_wish(test) for test in tests]
-            return f"the label {key} would have to {' and to '.join(wishes)} at once"
-    return f"{both(*tests).canonical} matches nothing"
+            constraints = [_wish(literal) for literal in literals]
+            return f"the label {key} cannot simultaneously {' and '.join(constraints)}"
+    return f"{both(*literals).canonical} matches nothing"
 
 
-def _wish(test: Selector) -> str:
-    """What a test wants of its label, as it goes on after "would have to"."""
-    match test:
-        case Equal(_, text) | Not(Unequal(_, text)):
-            return f'be "{text}"'
-        case Unequal(_, text) | Not(Equal(_, text)):
-            return f'be other than "{text}"'
-        case In(_, texts) | Not(NotIn(_, texts)):
-            return f"be one of {_quoted(texts)}"
-        case NotIn(_, texts) | Not(In(_, texts)):
-            return f"be none of {_quoted(texts)}"
+def _wish(literal: Selector) -> str:
+    """Describe a literal as a verb phrase."""
+    match literal:
+        case Equal(_, value) | Not(Unequal(_, value)):
+            return f'be "{value}"'
+        case Unequal(_, value) | Not(Equal(_, value)):
+            return f'differ from "{value}"'
+        case In(_, values) | Not(NotIn(_, values)):
+            return f"be one of {_quoted(values)}"
+        case NotIn(_, values) | Not(In(_, values)):
+            return f"be none of {_quoted(values)}"
         case Has():
-            return "be there"
+            return "be present"
         case Not(Has()):
             return "be absent"
-        case Contains(_, text):
-            return f'contain "{text}"'
-        case Not(Contains(_, text)):
-            return f'be without "{text}"'
-        case StartsWith(_, text):
-            return f'start with "{text}"'
-        case Not(StartsWith(_, text)):
-            return f'start otherwise than with "{text}"'
-        case EndsWith(_, text):
-            return f'end with "{text}"'
-        case Not(EndsWith(_, text)):
-            return f'end otherwise than with "{text}"'
-    return test.canonical
+        case Contains(_, value):
+            return f'contain "{value}"'
+        case Not(Contains(_, value)):
+            return f'not contain "{value}"'
+        case StartsWith(_, value):
+            return f'start with "{value}"'
+        case Not(StartsWith(_, value)):
+            return f'not start with "{value}"'
+        case EndsWith(_, value):
+            return f'end with "{value}"'
+        case Not(EndsWith(_, value)):
+            return f'not end with "{value}"'
+    return literal.canonical
 
 
-def _quoted(texts: frozenset[str]) -> str:
-    return listed([f'"{text}"' for text in sorted(texts)]) or "no values"
+def _quoted(values: frozenset[str]) -> str:
+    return listed([f'"{value}"' for value in sorted(values)]) or "no values"

@@ -1,7 +1,7 @@
-"""The labels that Calico's selectors see: an object's own, those of Calico, and those of its namespace and account.
+"""Compute the labels that Calico selectors match on, including implicit and inherited labels.
 
-Labels of the namespace come under `pcns.`, those of the service account under `pcsa.`. A pod's own labels cannot pose
-as them: Calico drops what a pod claims under these prefixes, and overwrites what it claims under `projectcalico.org/`.
+Namespace labels get the prefix `pcns.` and service account labels `pcsa.`. To prevent spoofing, Calico drops pod labels
+with these prefixes and overwrites its own `projectcalico.org/` labels.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ _INHERITED = (NAMESPACE_PREFIX, ACCOUNT_PREFIX)
 
 
 def is_selectable(endpoint: Endpoint) -> bool:
-    """Whether selectors can match it: pods with a network of their own. Others are their node to policy."""
+    """Return whether this is a workload endpoint. Policy treats a hostNetwork pod as its node."""
     return endpoint.kind is EndpointKind.POD
 
 
 def pod_labels(pod: Endpoint, world: World) -> dict[str, str]:
-    """All labels of a pod."""
+    """Return the explicit, inherited and implicit labels of a pod."""
     labels = _of_namespace(pod.cluster, pod.namespace, world)
     if pod.service_account:
         account = world.service_accounts.get((pod.cluster, pod.namespace, pod.service_account), {})
@@ -39,7 +39,7 @@ def pod_labels(pod: Endpoint, world: World) -> dict[str, str]:
 
 
 def network_set_labels(network_set: NetworkSet, world: World) -> dict[str, str]:
-    """All labels of a network set: its own, and those of its namespace if it has one. No orchestrator made it."""
+    """Return the labels of a network set and its namespace. Network sets have no orchestrator label."""
     if not network_set.namespace:
         return dict(network_set.labels)
     inherited = _of_namespace(network_set.cluster, network_set.namespace, world)
@@ -47,5 +47,7 @@ def network_set_labels(network_set: NetworkSet, world: World) -> dict[str, str]:
 
 
 def _of_namespace(cluster: str, namespace: str, world: World) -> dict[str, str]:
-    own = world.namespaces.get((cluster, namespace), {})
-    return {f"{NAMESPACE_PREFIX}{key}": value for key, value in own.items()} | {f"{NAMESPACE_PREFIX}{NAME}": namespace}
+    labels = world.namespaces.get((cluster, namespace), {})
+    return {f"{NAMESPACE_PREFIX}{key}": value for key, value in labels.items()} | {
+        f"{NAMESPACE_PREFIX}{NAME}": namespace
+    }

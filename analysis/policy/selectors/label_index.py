@@ -1,7 +1,6 @@
-"""Which of many objects a selector matches, by an index of their labels.
+"""Evaluate Calico selectors over many objects with an inverted label index.
 
-A set of objects is one integer, a bit for each object, so every operator of a selector is one operation on integers
-however many objects there are.
+Sets of objects are integer bitsets, so each selector operator is a single bitwise operation.
 """
 
 from __future__ import annotations
@@ -15,22 +14,22 @@ from analysis.policy.selectors.terms import And, Comparison, Equal, Has, In, Lab
 
 
 class LabelIndex:
-    """The labels of objects, which are numbered by their place in the sequence."""
+    """An index of label sets. Bit N of a result refers to the Nth object."""
 
     def __init__(self, objects: Sequence[Labels]) -> None:
         self.everything = (1 << len(objects)) - 1
         members: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
-        for number, labels in enumerate(objects):
+        for position, labels in enumerate(objects):
             for pair in labels.items():
-                members[pair].append(number)
+                members[pair].append(position)
         self._with: defaultdict[str, dict[str, int]] = defaultdict(dict)
-        for (key, value), numbers in members.items():
-            self._with[key][value] = bits(numbers)
+        for (key, value), positions in members.items():
+            self._with[key][value] = bits(positions)
         self._having = {key: reduce(or_, values.values()) for key, values in self._with.items()}
         self._selected: dict[Selector, int] = {}
 
     def select(self, selector: Selector) -> int:
-        """The objects that it matches, as bits."""
+        """Return the bitset of matching objects."""
         if selector not in self._selected:
             self._selected[selector] = self._evaluate(selector)
         return self._selected[selector]
@@ -39,14 +38,14 @@ class LabelIndex:
         match selector:
             case Has(key):
                 return self._having.get(key, 0)
-            case Equal(key, text):
-                return self.values(key).get(text, 0)
-            case Unequal(key, text):
-                return self.everything & ~self.values(key).get(text, 0)
-            case In(key, texts):
-                return self._any(key, texts)
-            case NotIn(key, texts):
-                return self.everything & ~self._any(key, texts)
+            case Equal(key, operand):
+                return self.values(key).get(operand, 0)
+            case Unequal(key, operand):
+                return self.everything & ~self.values(key).get(operand, 0)
+            case In(key, operands):
+                return self._any(key, operands)
+            case NotIn(key, operands):
+                return self.everything & ~self._any(key, operands)
             case Comparison(key) as test:
                 return self._any(key, (value for value in self.values(key) if test.matches({key: value})))
             case Not(term):
@@ -58,29 +57,29 @@ class LabelIndex:
         return self.everything
 
     def values(self, key: str) -> Mapping[str, int]:
-        """The values that a label has, and the objects with each of them, as bits."""
+        """Return the bitset of objects for each value of a label."""
         return self._with.get(key, {})
 
-    def _any(self, key: str, texts: Iterable[str]) -> int:
+    def _any(self, key: str, operands: Iterable[str]) -> int:
         values = self.values(key)
-        return reduce(or_, (values.get(text, 0) for text in texts), 0)
+        return reduce(or_, (values.get(operand, 0) for operand in operands), 0)
 
 
-def bits(numbers: Iterable[int]) -> int:
-    """The set of these numbers."""
+def bits(positions: Iterable[int]) -> int:
+    """Return the bitset with the given positions set."""
     array = bytearray()
-    for number in numbers:
-        byte = number >> 3
+    for position in positions:
+        byte = position >> 3
         if byte >= len(array):
             array.extend(bytes(byte + 1 - len(array)))
-        array[byte] |= 1 << (number & 7)
+        array[byte] |= 1 << (position & 7)
     return int.from_bytes(array, "little")
 
 
 def numbers_of(members: int) -> Iterator[int]:
-    """The numbers in a set, in rising order."""
+    """Yield the positions in a bitset in ascending order."""
     digits = f"{members:b}"[::-1]
-    number = digits.find("1")
-    while number >= 0:
-        yield number
-        number = digits.find("1", number + 1)
+    position = digits.find("1")
+    while position >= 0:
+        yield position
+        position = digits.find("1", position + 1)

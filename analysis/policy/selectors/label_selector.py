@@ -1,6 +1,6 @@
-"""Label selectors as the Kubernetes API writes them: `matchLabels` and `matchExpressions`, all of which must hold.
+"""Parse, match and compare Kubernetes label selectors (`matchLabels` and `matchExpressions`).
 
-A label that is absent satisfies `NotIn` and `DoesNotExist`; `In` with an empty value needs the label to be there.
+An absent label satisfies `NotIn` and `DoesNotExist`. `In` requires the label even if the value is the empty string.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from analysis.core.formatting import listed
 
 
 class Operator(str, Enum):
-    """Of a requirement, as the API spells it."""
+    """A `matchExpressions` operator."""
 
     IN = "In"
     NOT_IN = "NotIn"
@@ -32,14 +32,14 @@ _OPPOSITES = {
 
 @dataclass(frozen=True)
 class Requirement:
-    """What one label must be like."""
+    """A constraint on one label."""
 
     key: str
     operator: Operator
     values: frozenset[str] = frozenset()
 
     def matches(self, labels: Mapping[str, str]) -> bool:
-        """Whether labels satisfy it."""
+        """Return whether the labels satisfy the requirement."""
         value = labels.get(self.key)
         if self.operator is Operator.IN:
             return value in self.values
@@ -49,7 +49,7 @@ class Requirement:
 
     @property
     def negation(self) -> Requirement:
-        """What holds exactly where it does not."""
+        """The logical complement."""
         return Requirement(self.key, _OPPOSITES[self.operator], self.values)
 
     def __str__(self) -> str:
@@ -60,24 +60,24 @@ class Requirement:
 
 
 Selector: TypeAlias = tuple[Requirement, ...]
-"""Requirements that must all hold; the empty one selects everything."""
+"""A conjunction of requirements. The empty selector matches everything."""
 
 
 def equals(key: str, *values: str) -> Requirement:
-    """The label has one of these values."""
+    """Require a label to have one of the values."""
     return Requirement(key, Operator.IN, frozenset(values))
 
 
 def exists(key: str) -> Requirement:
-    """The label is there, whatever its value."""
+    """Require a label to be present."""
     return Requirement(key, Operator.EXISTS)
 
 
 def read_selector(document: Mapping[str, Any] | None, prefix: str = "") -> Selector:
-    """A selector of the API; `prefix` is put before every key (labels of namespaces have one).
+    """Parse a LabelSelector, prepending `prefix` to every key.
 
     Raises:
-        ValueError: an operator that there is not.
+        ValueError: an operator is unknown.
     """
     document = document or {}
     equal = (equals(prefix + key, str(value)) for key, value in (document.get("matchLabels") or {}).items())
@@ -93,43 +93,39 @@ def read_selector(document: Mapping[str, Any] | None, prefix: str = "") -> Selec
 
 
 def matches(selector: Selector, labels: Mapping[str, str]) -> bool:
-    """Whether labels satisfy all of it."""
+    """Return whether the labels satisfy every requirement."""
     return all(requirement.matches(labels) for requirement in selector)
 
 
 def conflict(selector: Selector) -> str:
-    """Why no labels whatever can satisfy it, in words; "" when some can.
-
-    Keys are independent of each other, and of each key a handful of sets says all, so this is exact.
-    """
+    """Explain why a selector is unsatisfiable, or return "". Keys are independent, so the per-key check is exact."""
     for key in dict.fromkeys(requirement.key for requirement in selector):
-        of_key = [requirement for requirement in selector if requirement.key == key]
-        by = {operator: [each for each in of_key if each.operator is operator] for operator in Operator}
-        present = by[Operator.IN] or by[Operator.EXISTS]
-        if present and by[Operator.ABSENT]:
-            return f'the label "{key}" would have to be there and be absent at once'
-        if not by[Operator.IN]:
+        same_key = [requirement for requirement in selector if requirement.key == key]
+        by_operator = {operator: [each for each in same_key if each.operator is operator] for operator in Operator}
+        present = by_operator[Operator.IN] or by_operator[Operator.EXISTS]
+        if present and by_operator[Operator.ABSENT]:
+            return f'the label "{key}" cannot be both present and absent'
+        if not by_operator[Operator.IN]:
             continue
-        allowed = frozenset.intersection(*(each.values for each in by[Operator.IN]))
+        allowed = frozenset.intersection(*(each.values for each in by_operator[Operator.IN]))
         if not allowed:
-            sides = listed([_choice(each.values) for each in by[Operator.IN]])
-            return f'the label "{key}" cannot be {sides} at once: a label has one value'
-        refused = frozenset().union(*(each.values for each in by[Operator.NOT_IN]))
-        if allowed <= refused:
-            return f'the label "{key}" would have to be {_choice(allowed)} and must not be'
+            choices = listed([_choice(each.values) for each in by_operator[Operator.IN]])
+            return f'the label "{key}" cannot simultaneously be {choices}: a label has one value'
+        excluded = frozenset().union(*(each.values for each in by_operator[Operator.NOT_IN]))
+        if allowed <= excluded:
+            return f'the label "{key}" must be {_choice(allowed)}, which NotIn excludes'
     return ""
 
 
 def implies(left: Selector, right: Selector) -> bool:
-    """Whether all labels that satisfy `left` satisfy `right`."""
+    """Return whether every label set that matches `left` also matches `right`."""
     return all(_settles(left, requirement) for requirement in right) or bool(conflict(left))
 
 
 def _settles(selector: Selector, requirement: Requirement) -> bool:
-    """Whether what a selector says of that very label leaves nothing but what is required."""
-    of_key = [each for each in selector if each.key == requirement.key]
-    return requirement in of_key or bool(conflict((*of_key, requirement.negation)))
+    same_key = [each for each in selector if each.key == requirement.key]
+    return requirement in same_key or bool(conflict((*same_key, requirement.negation)))
 
 
 def _choice(values: Iterable[str]) -> str:
-    return " or ".join(f'"{value}"' for value in sorted(values)) or "a value out of none"
+    return " or ".join(f'"{value}"' for value in sorted(values)) or "in an empty set"

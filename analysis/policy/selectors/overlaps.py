@@ -1,7 +1,6 @@
-"""Which of many selectors may select the same object as another one: all others need no closer look.
+"""Prefilter the selectors that may match the same object, to avoid pairwise satisfiability checks.
 
-Told by the values that selectors demand of labels, which is what most of them do. Two that demand different values of
-one label have nothing in common; of the rest it is left open.
+Two selectors that require different values of one label are disjoint. All other pairs are candidates.
 """
 
 from __future__ import annotations
@@ -17,51 +16,51 @@ from analysis.policy.selectors.label_index import bits
 from analysis.policy.selectors.terms import And, Equal, In, Selector
 
 Demands: TypeAlias = Mapping[str, frozenset[str]]
-"""Labels, and the values of which each must have one."""
+"""The accepted values of each required label."""
 
 
 class Overlaps:
-    """Selectors by their demands. They are numbered by their place in the sequence."""
+    """An index of selectors by required labels. Bit N of a result refers to the Nth selector."""
 
-    def __init__(self, demands: Sequence[Demands]) -> None:
-        self._everybody = (1 << len(demands)) - 1
-        demanding: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
-        for number, each in enumerate(demands):
+    def __init__(self, required: Sequence[Demands]) -> None:
+        self._everybody = (1 << len(required)) - 1
+        by_label: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
+        for position, each in enumerate(required):
             for key, values in each.items():
                 for value in values:
-                    demanding[key, value].append(number)
-        self._demanding = {pair: bits(numbers) for pair, numbers in demanding.items()}
+                    by_label[key, value].append(position)
+        self._demanding = {pair: bits(positions) for pair, positions in by_label.items()}
         self._choosy: dict[str, int] = {}
-        for (key, _), numbers in self._demanding.items():
-            self._choosy[key] = self._choosy.get(key, 0) | numbers
+        for (key, _), positions in self._demanding.items():
+            self._choosy[key] = self._choosy.get(key, 0) | positions
 
-    def near(self, demands: Demands) -> int:
-        """Those that may select what a selector with these demands selects, as bits."""
-        found = self._everybody
-        for key, values in demands.items():
-            alike = reduce(or_, (self._demanding.get((key, value), 0) for value in values), 0)
-            found &= alike | ~self._choosy.get(key, 0)
-        return found
+    def near(self, required: Demands) -> int:
+        """Return the bitset of selectors that may overlap one with these required labels."""
+        result = self._everybody
+        for key, values in required.items():
+            compatible = reduce(or_, (self._demanding.get((key, value), 0) for value in values), 0)
+            result &= compatible | ~self._choosy.get(key, 0)
+        return result
 
 
 def demands_of(selector: Selector | label_selector.Selector) -> Demands:
-    """The demands of a selector of Calico, or of one of the API's."""
+    """Return the label values that a Calico or Kubernetes selector requires."""
     if isinstance(selector, tuple):
-        wanted = [(each.key, each.values) for each in selector if each.operator is label_selector.Operator.IN]
+        constraints = [(each.key, each.values) for each in selector if each.operator is label_selector.Operator.IN]
     else:
-        wanted = list(_wanted(selector))
-    found: dict[str, frozenset[str]] = {}
-    for key, values in wanted:
-        found[key] = found.get(key, values) & values
-    return found
+        constraints = list(_wanted(selector))
+    result: dict[str, frozenset[str]] = {}
+    for key, values in constraints:
+        result[key] = result.get(key, values) & values
+    return result
 
 
 def _wanted(selector: Selector) -> list[tuple[str, frozenset[str]]]:
     match selector:
-        case Equal(key, text):
-            return [(key, frozenset({text}))]
-        case In(key, texts):
-            return [(key, texts)]
+        case Equal(key, value):
+            return [(key, frozenset({value}))]
+        case In(key, values):
+            return [(key, values)]
         case And(terms):
-            return [wanted for term in terms for wanted in _wanted(term)]
+            return [constraint for term in terms for constraint in _wanted(term)]
     return []

@@ -1,8 +1,7 @@
-"""Calico's selector language, read into terms.
+"""Parse Calico selector expressions.
 
-A word is a label's name or an operator by where it stands, so the grammar is read with a lexer that knows the parser's
-state: `in == "x"` compares a label that is called `in`. White space is blank and tab alone; a line break is a mistake,
-which a folded YAML block easily makes.
+The lexer is contextual because operators are not reserved words: `in == "x"` tests a label named `in`. Only spaces and
+tabs are whitespace, so the trailing newline of a folded YAML block is a syntax error.
 """
 
 from __future__ import annotations
@@ -30,23 +29,23 @@ from analysis.policy.selectors.terms import (
 )
 
 _GRAMMAR = r"""
-?start: either
-?either: both ("||" both)*
-?both: negated ("&&" negated)*
+?start: disjunction
+?disjunction: conjunction ("||" conjunction)*
+?conjunction: negated ("&&" negated)*
 ?negated: BANG+ primary             -> negation
         | primary
-?primary: "(" either ")"
-        | ALL                       -> everything
-        | GLOBAL                    -> outside
+?primary: "(" disjunction ")"
+        | ALL                       -> all_call
+        | GLOBAL                    -> global_call
         | HAS NAME ")"              -> has
         | NAME "==" TEXT            -> equal
-        | NAME "!=" TEXT            -> unequal
+        | NAME "!=" TEXT            -> not_equal
         | NAME CONTAINS TEXT        -> contains
         | NAME STARTS_WITH TEXT     -> starts_with
         | NAME ENDS_WITH TEXT       -> ends_with
-        | NAME IN texts             -> among
-        | NAME NOT_IN texts         -> not_among
-texts: "{" (TEXT ("," TEXT)* ","?)? "}"
+        | NAME IN items             -> in_set
+        | NAME NOT_IN items         -> not_in_set
+items: "{" (TEXT ("," TEXT)* ","?)? "}"
 
 BANG: "!"
 ALL.1: /all\([ \t]*\)/
@@ -63,8 +62,8 @@ TEXT: /'[^']*'|"[^"]*"/
 """
 
 _WORDS = {
-    "NAME": "a label's name",
-    "TEXT": "a quoted text",
+    "NAME": "a label key",
+    "TEXT": "a quoted string",
     "HAS": "has(",
     "ALL": "all()",
     "GLOBAL": "global()",
@@ -80,36 +79,35 @@ _WORDS = {
     "LBRACE": "{",
     "RBRACE": "}",
     "COMMA": ",",
-    "$END": "the end",
+    "$END": "end of input",
 }
-"""What the parser's terminals are called to a reader; the others have names of lark's own making (`_sign`)."""
+"""Display names of terminals for error messages."""
 
 
 class SelectorError(ValueError):
-    """The text is no selector.
+    """A selector has a syntax error.
 
     Attributes:
-        text: the selector.
-        column: where reading stopped, counted from 1.
-        expected: what may stand there.
+        column: the 1-based position of the error in `text`.
+        expected: the tokens that are valid there.
     """
 
     def __init__(self, text: str, column: int, expected: tuple[str, ...]) -> None:
         self.text = text
         self.column = column
         self.expected = expected
-        found = repr(text[column - 1]) if column <= len(text) else "the end"
+        found = repr(text[column - 1]) if column <= len(text) else "end of input"
         super().__init__(
-            f"selector {text!r} cannot be read at column {column}: found {found}, expected {' or '.join(expected)}"
+            f"invalid selector {text!r} at column {column}: found {found}, expected {' or '.join(expected)}"
         )
 
 
 @lru_cache(maxsize=16384)
 def parse_selector(text: str) -> Selector:
-    """The selector that the text says. An empty or blank text selects everything.
+    """Parse a selector. An empty or blank text is equivalent to `all()`.
 
     Raises:
-        SelectorError: the text is not in the grammar.
+        SelectorError: the syntax is invalid.
     """
     if not text.strip(" \t"):
         return All()
@@ -140,7 +138,7 @@ def _parser() -> Lark:
 
 
 def _sign(name: str) -> str:
-    """A terminal as its reader knows it: the signs in quotes have names that lark made up."""
+    """Return the display name of a terminal; for Lark's anonymous terminals, the pattern."""
     if name in _WORDS:
         return _WORDS[name]
     return next(str(each.pattern.value) for each in _parser().terminals if each.name == name)
@@ -148,7 +146,7 @@ def _sign(name: str) -> str:
 
 @v_args(inline=True)
 class _Reader(Transformer):  # type: ignore[type-arg]
-    """Makes selectors of what the parser finds, leaves first."""
+    """Builds `Selector` nodes from grammar rules."""
 
     def TEXT(self, token: Token) -> str:  # noqa: N802  lark calls it by the terminal's name
         return str(token)[1:-1]
@@ -156,47 +154,47 @@ class _Reader(Transformer):  # type: ignore[type-arg]
     def NAME(self, token: Token) -> str:  # noqa: N802
         return str(token)
 
-    def texts(self, *texts: str) -> frozenset[str]:
-        return frozenset(texts)
+    def items(self, *items: str) -> frozenset[str]:
+        return frozenset(items)
 
-    def either(self, *terms: Selector) -> Selector:
+    def disjunction(self, *terms: Selector) -> Selector:
         return Or(terms)
 
-    def both(self, *terms: Selector) -> Selector:
+    def conjunction(self, *terms: Selector) -> Selector:
         return And(terms)
 
     def negation(self, *parts: Any) -> Selector:
-        """A run of `!` is one or none, as in Calico's own reader."""
+        """Cancel pairs of `!`, as Calico's parser does."""
         *bangs, term = parts
         selector: Selector = term
         return Not(selector) if len(bangs) % 2 else selector
 
-    def everything(self, word: Token) -> Selector:
+    def all_call(self, token: Token) -> Selector:
         return All()
 
-    def outside(self, word: Token) -> Selector:
+    def global_call(self, token: Token) -> Selector:
         return Global()
 
-    def has(self, word: Token, key: str) -> Selector:
+    def has(self, token: Token, key: str) -> Selector:
         return Has(key)
 
     def equal(self, key: str, text: str) -> Selector:
         return Equal(key, text)
 
-    def unequal(self, key: str, text: str) -> Selector:
+    def not_equal(self, key: str, text: str) -> Selector:
         return Unequal(key, text)
 
-    def contains(self, key: str, word: Token, text: str) -> Selector:
+    def contains(self, key: str, token: Token, text: str) -> Selector:
         return Contains(key, text)
 
-    def starts_with(self, key: str, word: Token, text: str) -> Selector:
+    def starts_with(self, key: str, token: Token, text: str) -> Selector:
         return StartsWith(key, text)
 
-    def ends_with(self, key: str, word: Token, text: str) -> Selector:
+    def ends_with(self, key: str, token: Token, text: str) -> Selector:
         return EndsWith(key, text)
 
-    def among(self, key: str, word: Token, texts: frozenset[str]) -> Selector:
-        return In(key, texts)
+    def in_set(self, key: str, token: Token, items: frozenset[str]) -> Selector:
+        return In(key, items)
 
-    def not_among(self, key: str, word: Token, texts: frozenset[str]) -> Selector:
-        return NotIn(key, texts)
+    def not_in_set(self, key: str, token: Token, items: frozenset[str]) -> Selector:
+        return NotIn(key, items)

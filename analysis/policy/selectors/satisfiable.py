@@ -1,9 +1,8 @@
-"""Whether a selector can match anything at all, and whether one selector implies another.
+"""Decide whether a Calico selector is satisfiable, and find labels that satisfy it.
 
-An object's labels are a map from keys to texts, and every test speaks of one key. So a conjunction of tests splits by
-key, and each key asks: may the label be absent, or is there a text that passes all tests on it? The tests of a text
-(equal, starts with, ends with, contains, and their negations) are small automata, so a search through their product is
-exact. Disjunctions are branched over; beyond a limit the answer is that it is undecided, never a guess.
+Each literal constrains one key, so a conjunction is solved per key: the label is absent, or its value is accepted by
+the product of the literals' string automata. Disjunctions are searched with DPLL. The result is exact, or undecided if
+a search limit is exceeded.
 """
 
 from __future__ import annotations
@@ -45,10 +44,10 @@ from analysis.policy.selectors.terms import (
 from analysis.policy.sets.intervals import IntervalSet
 
 BRANCHES = 4096
-"""Ways through a selector's disjunctions that are looked at before the question is left undecided."""
+"""The limit on DPLL branches per query."""
 
 STATES = 5_000
-"""Of the automata of one label's tests, likewise."""
+"""The limit on product automaton states per label."""
 
 _ALL_NUMBERS = IntervalSet(((0, 2**129),))
 _ANY_TEXT = "other"
@@ -57,7 +56,7 @@ Literals: TypeAlias = frozenset[Selector]
 
 
 class UndecidedError(Exception):
-    """More work than the limits allow."""
+    """The search exceeded a limit."""
 
 
 @dataclass(frozen=True)
@@ -74,25 +73,25 @@ class Solution:
 
 
 def solve(*conditions: Selector) -> Solution | None:
-    """Values that satisfy all conditions, or None if there are none.
+    """Return values that satisfy all conditions, or None if there are none.
 
     Raises:
-        UndecidedError: the search exceeded `BRANCHES` or `STATES`.
+        UndecidedError: the search exceeded `MAX_BRANCHES` or `MAX_STATES`.
     """
-    chosen = _choose(conditions)
-    if chosen is None:
+    assignment = _choose(conditions)
+    if assignment is None:
         return None
-    numbers = {key: found for key, literals in chosen.items() if (found := _numbers(literals))}
-    texts = {
+    numbers = {key: allowed for key, literals in assignment.items() if (allowed := _numbers(literals))}
+    labels = {
         key: _text(key, literals) or ""
-        for key, literals in chosen.items()
+        for key, literals in assignment.items()
         if key not in numbers and not all(each.matches({}) for each in literals)
     }
-    return Solution(texts, numbers)
+    return Solution(labels, numbers)
 
 
 def satisfiable(selector: Selector) -> bool | None:
-    """Whether any labels at all match; None when it was not decided within the limits."""
+    """Return whether any label set matches; None if undecided."""
     try:
         return _choose((selector,)) is not None
     except UndecidedError:
@@ -101,44 +100,44 @@ def satisfiable(selector: Selector) -> bool | None:
 
 @lru_cache(maxsize=65536)
 def satisfiable_by_objects(selector: Selector) -> bool | None:
-    """Whether a pod, a network set or a host endpoint could match, given the labels that Calico itself puts on them.
+    """Return whether a pod, network set or host endpoint can match, given Calico's implicit labels.
 
-    Somebody could label a host endpoint or a network set by hand with a key that Calico keeps for pods.
+    None means undecided. Reserved labels that were set manually are not considered.
     """
-    answers = [satisfiable(each) for each in (_as_pod(selector), _as_network_set(selector), _as_global(selector))]
-    if any(answers):
+    results = [satisfiable(each) for each in (_as_pod(selector), _as_network_set(selector), _as_global(selector))]
+    if any(results):
         return True
-    return None if None in answers else False
+    return None if None in results else False
 
 
 def satisfiable_by_subjects(selector: Selector) -> bool | None:
-    """Whether a pod or a host endpoint could match: what a policy itself selects, which is never a network set."""
-    answers = [satisfiable(each) for each in (_as_pod(selector), _as_global(selector))]
-    if any(answers):
+    """Return whether a pod or host endpoint, which a policy can apply to, can match; None if undecided."""
+    results = [satisfiable(each) for each in (_as_pod(selector), _as_global(selector))]
+    if any(results):
         return True
-    return None if None in answers else False
+    return None if None in results else False
 
 
 def _as_pod(selector: Selector) -> Selector:
-    """A pod has a namespace, whose name is told twice, and so is that of its service account."""
-    twice = {f"{NAMESPACE_PREFIX}{NAME}": NAMESPACE, f"{ACCOUNT_PREFIX}{NAME}": SERVICE_ACCOUNT}
+    """Add the implicit labels of a pod, and unify the two keys for its namespace and service account names."""
+    aliases = {f"{NAMESPACE_PREFIX}{NAME}": NAMESPACE, f"{ACCOUNT_PREFIX}{NAME}": SERVICE_ACCOUNT}
     return And(
-        (selector.rewritten(lambda test: _renamed(test, twice)), Has(NAMESPACE), Equal(ORCHESTRATOR, KUBERNETES))
+        (selector.rewritten(lambda test: _renamed(test, aliases)), Has(NAMESPACE), Equal(ORCHESTRATOR, KUBERNETES))
     )
 
 
 def _as_network_set(selector: Selector) -> Selector:
-    same = selector.rewritten(lambda test: _renamed(test, {f"{NAMESPACE_PREFIX}{NAME}": NAMESPACE}))
-    without = [Not(Has(key)) for key in keys_of(same) if key in _OF_PODS or key.startswith(ACCOUNT_PREFIX)]
-    return And((same, Has(NAMESPACE), *without))
+    unified = selector.rewritten(lambda test: _renamed(test, {f"{NAMESPACE_PREFIX}{NAME}": NAMESPACE}))
+    absent = [Not(Has(key)) for key in keys_of(unified) if key in _OF_PODS or key.startswith(ACCOUNT_PREFIX)]
+    return And((unified, Has(NAMESPACE), *absent))
 
 
 def _as_global(selector: Selector) -> Selector:
     reserved = (NAMESPACE_PREFIX, ACCOUNT_PREFIX)
-    without = [
+    absent = [
         Not(Has(key)) for key in keys_of(selector) if key in _OF_PODS or key == NAMESPACE or key.startswith(reserved)
     ]
-    return And((selector, *without))
+    return And((selector, *absent))
 
 
 _OF_PODS = (ORCHESTRATOR, SERVICE_ACCOUNT)
@@ -148,15 +147,15 @@ def _renamed(test: Selector, names: dict[str, str]) -> Selector:
     match test:
         case Comparison(key, text) if key in names:
             return type(test)(names[key], text)
-        case Membership(key, texts) if key in names:
-            return type(test)(names[key], texts)
+        case Membership(key, values) if key in names:
+            return type(test)(names[key], values)
         case Has(key) if key in names:
             return Has(names[key])
     return test
 
 
 def keys_of(selector: Selector) -> set[str]:
-    """The keys that a selector tests."""
+    """Return the keys that a selector tests."""
     match selector:
         case LabelTest(key):
             return {key}
@@ -168,26 +167,26 @@ def keys_of(selector: Selector) -> set[str]:
 
 
 def _choose(conditions: Sequence[Selector]) -> dict[str, Literals] | None:
-    """Consistent literals, by key, that imply all conditions: depth-first search with unit propagation (DPLL)."""
+    """Find consistent literals, by key, that imply all conditions: DPLL search with unit propagation."""
     stack: list[tuple[Sequence[Selector], dict[str, Literals]]] = [(conditions, {})]
     for _ in range(BRANCHES):
         if not stack:
             return None
-        pending, chosen = stack.pop()
-        clauses = _assume(pending, chosen)
+        pending, assignment = stack.pop()
+        clauses = _assume(pending, assignment)
         if clauses is None:
             continue
         if not clauses:
-            return chosen
+            return assignment
         shortest, *rest = sorted(clauses, key=lambda clause: len(clause.terms))
         for index, term in reversed(list(enumerate(shortest.terms))):
             refuted = (Not(each) for each in shortest.terms[:index] if not isinstance(pushed(each), Group))
-            stack.append(((term, *refuted, *rest), dict(chosen)))
+            stack.append(((term, *refuted, *rest), dict(assignment)))
     raise UndecidedError
 
 
-def _assume(pending: Sequence[Selector], chosen: dict[str, Literals]) -> list[Or] | None:
-    """Add the literals that `pending` forces to `chosen`. Returns the open disjunctions, or None on a conflict."""
+def _assume(pending: Sequence[Selector], assignment: dict[str, Literals]) -> list[Or] | None:
+    """Add the literals that `pending` forces to `assignment`. Return the open disjunctions, or None on a conflict."""
     clauses: list[Or] = []
     queue = deque(pending)
     while queue:
@@ -198,32 +197,32 @@ def _assume(pending: Sequence[Selector], chosen: dict[str, Literals]) -> list[Or
             case Or():
                 clauses.append(term)
             case LabelTest(key) | Not(LabelTest(key)):
-                chosen[key] = chosen.get(key, frozenset()) | {term}
-                if not _possible(key, chosen[key]):
+                assignment[key] = assignment.get(key, frozenset()) | {term}
+                if not _possible(key, assignment[key]):
                     return None
             case Not():  # of all() or global()
                 return None
     return [
-        Or(tuple(term for term in clause.terms if _may_hold(term, chosen)))
+        Or(tuple(term for term in clause.terms if _may_hold(term, assignment)))
         for clause in clauses
-        if _may_hold(Not(clause), chosen)
+        if _may_hold(Not(clause), assignment)
     ]
 
 
-def _may_hold(condition: Selector, chosen: Mapping[str, Literals]) -> bool:
-    """False if the chosen literals refute the condition test by test; True does not prove that it is satisfiable."""
+def _may_hold(condition: Selector, assignment: Mapping[str, Literals]) -> bool:
+    """Return False if the assignment refutes the condition. True does not prove that it is satisfiable."""
     match term := pushed(condition):
         case And(terms):
-            return all(_may_hold(each, chosen) for each in terms)
+            return all(_may_hold(each, assignment) for each in terms)
         case Or(terms):
-            return any(_may_hold(each, chosen) for each in terms)
+            return any(_may_hold(each, assignment) for each in terms)
         case LabelTest(key) | Not(LabelTest(key)):
-            return key not in chosen or _possible(key, chosen[key] | {term})
+            return key not in assignment or _possible(key, assignment[key] | {term})
     return not isinstance(term, Not)
 
 
 def pushed(term: Selector) -> Selector:
-    """The same condition with a negation of a group moved to the group's terms."""
+    """Push a negation down one level (De Morgan's laws)."""
     match term:
         case Not(Not(inner)):
             return pushed(inner)
@@ -236,31 +235,31 @@ def pushed(term: Selector) -> Selector:
 
 @lru_cache(maxsize=65536)
 def _possible(key: str, literals: Literals) -> bool:
-    """Whether one label can be such that all tests on it hold: absent, or with some text."""
+    """Return whether the literals of one key are satisfiable together."""
     if (numbers := _numbers(literals)) is not None:
         return bool(numbers)
     return all(each.matches({}) for each in literals) or _text(key, literals) is not None
 
 
 def _numbers(literals: Literals) -> IntervalSet | None:
-    """The values that pass all tests of a numeric key; None if the key is a label."""
-    left = _ALL_NUMBERS
+    """Return the values that satisfy all literals of a numeric key; None if the key is a label."""
+    remaining = _ALL_NUMBERS
     for each in literals:
         match each:
             case Within(_, numbers):
-                left &= numbers
+                remaining &= numbers
             case Not(Within(_, numbers)):
-                left -= numbers
+                remaining -= numbers
             case _:
                 return None
-    return left
+    return remaining
 
 
 def _text(key: str, literals: Literals) -> str | None:
-    """A value that passes all tests of a label, or None."""
+    """Return a label value that satisfies all literals, or None."""
     if Not(Has(key)) in literals:
         return None
-    finite = [texts for texts in map(_exact_texts, literals) if texts is not None]
+    finite = [values for values in map(_exact_texts, literals) if values is not None]
     for text in sorted(min(finite, key=len, default={_ANY_TEXT})):
         if all(each.matches({key: text}) for each in literals):
             return text
@@ -268,56 +267,51 @@ def _text(key: str, literals: Literals) -> str | None:
 
 
 def _exact_texts(literal: Selector) -> frozenset[str] | None:
-    """The texts to which a literal narrows its label, None where it leaves infinitely many."""
+    """Return the values that satisfy a literal; None if there are infinitely many."""
     match literal:
         case Equal(_, text) | Not(Unequal(_, text)):
             return frozenset({text})
-        case In(_, texts) | Not(NotIn(_, texts)):
-            return texts
+        case In(_, values) | Not(NotIn(_, values)):
+            return values
     return None
 
 
 @dataclass(frozen=True)
 class _Automaton:
-    """Reads a label's text letter by letter and knows then whether a test of it comes out as wanted.
-
-    Its state is how much of the test's own text has been met, -1 when that can no longer be.
-    """
+    """A DFA for one string comparison. The state is the matched length of the pattern, or -1 after a mismatch."""
 
     test: type[Selector]
     text: str
     wanted: bool
 
-    def step(self, state: int, letter: str) -> int:
-        """The state after one more letter."""
+    def step(self, state: int, char: str) -> int:
         if state < 0 or (state == len(self.text) and self.test in (StartsWith, Contains)):
             return state
         if self.test in (Equal, StartsWith):
-            return state + 1 if self.text[state : state + 1] == letter else -1
-        return _overlap(self.text, state, letter)
+            return state + 1 if self.text[state : state + 1] == char else -1
+        return _overlap(self.text, state, char)
 
     def accepts(self, state: int) -> bool:
-        """Whether the test comes out as wanted if the text ends here."""
         return (state == len(self.text)) is self.wanted
 
 
 def _automata(literal: Selector) -> Iterator[_Automaton]:
-    wanted = not isinstance(literal, Not)
+    positive = not isinstance(literal, Not)
     match literal.term if isinstance(literal, Not) else literal:
         case Equal(_, text):
-            yield _Automaton(Equal, text, wanted)
+            yield _Automaton(Equal, text, positive)
         case Unequal(_, text):
-            yield _Automaton(Equal, text, not wanted)
-        case In(_, texts) | NotIn(_, texts):
-            yield from (_Automaton(Equal, text, False) for text in texts)  # wanted ones are tried out one by one
+            yield _Automaton(Equal, text, not positive)
+        case In(_, values) | NotIn(_, values):
+            yield from (_Automaton(Equal, text, False) for text in values)  # finite sets never get here
         case Comparison(_, text) as test:
-            yield _Automaton(type(test), text, wanted)
+            yield _Automaton(type(test), text, positive)
 
 
 def _some_text(automata: Sequence[_Automaton]) -> str | None:
-    """The shortest text that all automata accept, or None: a search through their product, letter by letter."""
-    letters = {letter for each in automata for letter in each.text}
-    fresh = next(letter for letter in map(chr, count(ord("a"))) if letter not in letters)
+    """Return the shortest string that all automata accept, or None, by breadth-first search of their product."""
+    alphabet = {char for each in automata for char in each.text}
+    fresh = next(char for char in map(chr, count(ord("a"))) if char not in alphabet)
     start = (0,) * len(automata)
     seen = {start: ""}
     queue = deque(seen)
@@ -325,18 +319,18 @@ def _some_text(automata: Sequence[_Automaton]) -> str | None:
         states = queue.popleft()
         if all(each.accepts(state) for each, state in zip(automata, states, strict=True)):
             return seen[states]
-        for letter in (fresh, *sorted(letters)):
-            following = tuple(each.step(state, letter) for each, state in zip(automata, states, strict=True))
-            if following not in seen:
-                seen[following] = seen[states] + letter
-                queue.append(following)
+        for char in (fresh, *sorted(alphabet)):
+            successor = tuple(each.step(state, char) for each, state in zip(automata, states, strict=True))
+            if successor not in seen:
+                seen[successor] = seen[states] + char
+                queue.append(successor)
         if len(seen) > STATES:
             raise UndecidedError
     return None
 
 
 @lru_cache(maxsize=4096)
-def _overlap(text: str, met: int, letter: str) -> int:
-    """How much of the text has been met after one more letter, if `met` of it had been met before it."""
-    read = text[:met] + letter
-    return next(length for length in range(min(len(read), len(text)), -1, -1) if read.endswith(text[:length]))
+def _overlap(text: str, matched: int, char: str) -> int:
+    """Return the longest prefix of `text` that is matched after one more character, as a length (KMP transition)."""
+    consumed = text[:matched] + char
+    return next(length for length in range(min(len(consumed), len(text)), -1, -1) if consumed.endswith(text[:length]))

@@ -1,4 +1,4 @@
-"""The terms that selectors are made of: what they match, and the text that Calico gives them."""
+"""Define the syntax tree of Calico selectors, with matching and canonical formatting."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ Predicate: TypeAlias = Callable[[Labels], bool]
 
 @dataclass(frozen=True)
 class Selector:
-    """A condition on the labels of one object. Selectors are equal when they are written alike."""
+    """A condition on the labels of one object. Equality is structural."""
 
     @cached_property
     def matches(self) -> Predicate:
-        """Tells of labels whether they meet the condition."""
+        """The compiled predicate over a label set."""
         return _predicate(self)
 
     @cached_property
     def canonical(self) -> str:
-        """The text that Calico gives it: double quotes, sorted sets, every group in brackets."""
+        """Calico's canonical form: double quotes, sorted sets, every group in parentheses."""
         return _canonical(self)
 
-    def rewritten(self, change: Callable[[Selector], Selector]) -> Selector:
-        """The same condition with `change` made to each of its tests (the leaves)."""
-        return change(self)
+    def rewritten(self, transform: Callable[[Selector], Selector]) -> Selector:
+        """Return a copy with `transform` applied to every leaf."""
+        return transform(self)
 
 
 @dataclass(frozen=True)
@@ -39,7 +39,7 @@ class All(Selector):
 
 @dataclass(frozen=True)
 class Global(Selector):
-    """`global()`: true for the parser. Only a rule's namespaceSelector gives it a meaning, by rewriting it."""
+    """`global()`: always true, unless it is rewritten as part of a rule's namespaceSelector."""
 
 
 @dataclass(frozen=True)
@@ -51,12 +51,12 @@ class LabelTest(Selector):
 
 @dataclass(frozen=True)
 class Has(LabelTest):
-    """`has(key)`: the label is there, be it empty."""
+    """`has(key)`: the label is present, even if empty."""
 
 
 @dataclass(frozen=True)
 class Comparison(LabelTest):
-    """A test of a label's value against a text."""
+    """A comparison of a label value with a string."""
 
     text: str
 
@@ -66,7 +66,7 @@ class Equal(Comparison):
 
 
 class Unequal(Comparison):
-    """`key != "text"`: a label that is absent matches too."""
+    """`key != "text"`; also matches if the label is absent."""
 
 
 class Contains(Comparison):
@@ -83,7 +83,7 @@ class EndsWith(Comparison):
 
 @dataclass(frozen=True)
 class Membership(LabelTest):
-    """A test of a label's value against a set of texts."""
+    """A set membership test of a label value."""
 
     texts: frozenset[str]
 
@@ -93,7 +93,7 @@ class In(Membership):
 
 
 class NotIn(Membership):
-    """`key not in {"a", "b"}`: a label that is absent matches too."""
+    """`key not in {"a", "b"}`; also matches if the label is absent."""
 
 
 @dataclass(frozen=True)
@@ -109,20 +109,20 @@ class Not(Selector):
 
     term: Selector
 
-    def rewritten(self, change: Callable[[Selector], Selector]) -> Selector:
-        """With `change` made to each of its tests."""
-        return Not(self.term.rewritten(change))
+    def rewritten(self, transform: Callable[[Selector], Selector]) -> Selector:
+        """Return a copy with `transform` applied to every leaf."""
+        return Not(self.term.rewritten(transform))
 
 
 @dataclass(frozen=True)
 class Group(Selector):
-    """Two or more terms with the same word between them."""
+    """Terms joined by one Boolean operator."""
 
     terms: tuple[Selector, ...]
 
-    def rewritten(self, change: Callable[[Selector], Selector]) -> Selector:
-        """With `change` made to each of its tests."""
-        return type(self)(tuple(term.rewritten(change) for term in self.terms))
+    def rewritten(self, transform: Callable[[Selector], Selector]) -> Selector:
+        """Return a copy with `transform` applied to every leaf."""
+        return type(self)(tuple(term.rewritten(transform) for term in self.terms))
 
 
 class And(Group):
@@ -160,10 +160,10 @@ def _predicate(selector: Selector) -> Predicate:
             return lambda labels: (value := labels.get(key)) is not None and value.startswith(text)
         case EndsWith(key, text):
             return lambda labels: (value := labels.get(key)) is not None and value.endswith(text)
-        case In(key, texts):
-            return lambda labels: labels.get(key) in texts
-        case NotIn(key, texts):
-            return lambda labels: labels.get(key) not in texts
+        case In(key, values):
+            return lambda labels: labels.get(key) in values
+        case NotIn(key, values):
+            return lambda labels: labels.get(key) not in values
         case Within(key, numbers):
             return lambda labels: int(labels[key]) in numbers
         case Not(term):
@@ -184,8 +184,8 @@ def _canonical(selector: Selector) -> str:
             return f"has({key})"
         case Comparison(key, text):
             return f"{key} {_OPERATORS[type(selector)]} {_quoted(text)}"
-        case Membership(key, texts):
-            return f"{key} {_OPERATORS[type(selector)]} {{{', '.join(map(_quoted, sorted(texts)))}}}"
+        case Membership(key, values):
+            return f"{key} {_OPERATORS[type(selector)]} {{{', '.join(map(_quoted, sorted(values)))}}}"
         case Not(term):
             return f"!{term.canonical}"
         case Group(terms):
@@ -196,7 +196,7 @@ def _canonical(selector: Selector) -> str:
 
 
 def both(*terms: Selector) -> Selector:
-    """All of them: the term itself when there is one, `all()` when there is none."""
+    """Return the conjunction of the terms; `all()` if there are none."""
     return terms[0] if len(terms) == 1 else And(terms) if terms else All()
 
 

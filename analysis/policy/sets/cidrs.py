@@ -1,4 +1,4 @@
-"""Addresses as sets of intervals: exact subtraction of networks."""
+"""Convert CIDRs to interval sets for exact set arithmetic."""
 
 from __future__ import annotations
 
@@ -13,40 +13,40 @@ ALL_IPV6 = IntervalSet(((_IPV6_OFFSET, _IPV6_OFFSET + 2**128 - 1),))
 """IPv6 addresses are numbered after those of IPv4, so that one set can hold both families."""
 
 
-def addresses(networks: Iterable[str | IPv4Network]) -> IntervalSet:
-    """The IPv4 addresses of networks in CIDR notation; those of IPv6 are left out, host bits are overlooked.
+def addresses(cidrs: Iterable[str | IPv4Network]) -> IntervalSet:
+    """Return the IPv4 addresses in the CIDRs, ignoring host bits and IPv6 CIDRs.
 
     Raises:
-        ValueError: a text is no network.
+        ValueError: a CIDR is invalid.
     """
-    read = (network if isinstance(network, IPv4Network) else any_network(network) for network in networks)
+    parsed = (cidr if isinstance(cidr, IPv4Network) else any_network(cidr) for cidr in cidrs)
     return IntervalSet.of(
-        (int(each.network_address), int(each.broadcast_address)) for each in read if isinstance(each, IPv4Network)
+        (int(each.network_address), int(each.broadcast_address)) for each in parsed if isinstance(each, IPv4Network)
     )
 
 
-def dual_stack(networks: Iterable[str | IPv4Address | IPv4Network | IPv6Network]) -> IntervalSet:
-    """The addresses of networks of both families, numbered as in `ALL_ADDRESSES` and `ALL_IPV6`.
+def dual_stack(cidrs: Iterable[str | IPv4Address | IPv4Network | IPv6Network]) -> IntervalSet:
+    """Return the addresses in CIDRs of both families, numbered as in `ALL_IPV4` and `ALL_IPV6`.
 
     Raises:
-        ValueError: a text is no network.
+        ValueError: a CIDR is invalid.
     """
     intervals = []
-    for each in (ip_network(network, strict=False) for network in networks):
+    for each in (ip_network(cidr, strict=False) for cidr in cidrs):
         first = int(each.network_address) + (_IPV6_OFFSET if isinstance(each, IPv6Network) else 0)
         intervals.append((first, first + each.num_addresses - 1))
     return IntervalSet.of(intervals)
 
 
 def address_at(number: int) -> IPv4Address | IPv6Address:
-    """The address that `dual_stack` gives this number."""
+    """Return the address that a member of a dual-stack set represents."""
     return IPv4Address(number) if number < _IPV6_OFFSET else IPv6Address(number - _IPV6_OFFSET)
 
 
 def any_network(text: str) -> IPv4Network | IPv6Network:
-    """A network of either family; an address alone is a network of one.
+    """Parse an IPv4 or IPv6 CIDR; a bare address becomes a /32 or /128.
 
     Raises:
-        ValueError: the text is no network.
+        ValueError: the CIDR is invalid.
     """
     return ip_network(text, strict=False)

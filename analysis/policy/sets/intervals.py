@@ -1,4 +1,4 @@
-"""Sets of whole numbers as sorted intervals: exact union, intersection and difference, however large the ranges."""
+"""Represent integer sets as sorted intervals, with union, intersection and difference."""
 
 from __future__ import annotations
 
@@ -9,16 +9,13 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class IntervalSet:
-    """Numbers, as intervals with both ends included, in rising order and with a gap between any two.
-
-    Made with `of`, which puts intervals into that form.
-    """
+    """Sorted, inclusive, non-adjacent intervals. Use `of` to normalize arbitrary intervals."""
 
     intervals: tuple[tuple[int, int], ...] = ()
 
     @classmethod
     def of(cls, intervals: Iterable[tuple[int, int]]) -> IntervalSet:
-        """The union of intervals in any order; those that end before they begin are empty."""
+        """Return the union of intervals in any order. An interval with first > last is empty."""
         merged: list[tuple[int, int]] = []
         for first, last in sorted(each for each in intervals if each[0] <= each[1]):
             if merged and first <= merged[-1][1] + 1:
@@ -29,7 +26,7 @@ class IntervalSet:
 
     @property
     def lowest(self) -> IntervalSet:
-        """The lowest of the numbers alone; nothing of an empty set."""
+        """The subset that holds only the minimum; empty for the empty set."""
         return IntervalSet(tuple((first, first) for first, _ in self.intervals[:1]))
 
     def __bool__(self) -> bool:

@@ -1,4 +1,4 @@
-"""Ports as rules name them: numbers, ranges, and names that mean another number on every pod."""
+"""Represent the ports of a Calico rule: numbers, ranges and named ports."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ NO_PORTS = IntervalSet()
 
 @dataclass(frozen=True)
 class Ports:
-    """Some ports: by number, and by the names that containers give to theirs."""
+    """A set of numeric and named ports."""
 
     numbers: IntervalSet = NO_PORTS
     names: frozenset[str] = frozenset()
@@ -27,10 +27,7 @@ EVERY_PORT = Ports(ALL_PORTS)
 
 
 def calico_ports(entries: Iterable[int | str]) -> Ports:
-    """A rule's `ports`: an integer, `"min:max"` with both ends included, or the name of a port.
-
-    A text of digits is a number, as in Calico's own reader.
-    """
+    """Parse a rule's `ports`: integers, inclusive "min:max" ranges and names. As in Calico, "80" is a number."""
     numbers: list[tuple[int, int]] = []
     names: set[str] = set()
     for entry in map(str, entries):

@@ -1,7 +1,4 @@
-"""A second reading of Kubernetes' and Cilium's policies, for tests alone: slow, direct, with none of the first's code.
-
-Nothing is compiled, indexed or shared: each flow walks over the objects as they are written.
-"""
+"""A naive Kubernetes and Cilium policy evaluator that works on raw specs, as an oracle for differential tests."""
 
 from __future__ import annotations
 
@@ -18,8 +15,8 @@ NS, CLUSTER, NS_LABELS = (
 
 
 def allowed(world: World, flow: Flow) -> bool:
-    end = kubernetes_end if world.engine.value == "kubernetes" else cilium_end
-    return end(world, flow, "egress") and end(world, flow, "ingress")
+    allows = kubernetes_end if world.engine.value == "kubernetes" else cilium_end
+    return allows(world, flow, "egress") and allows(world, flow, "ingress")
 
 
 def kubernetes_end(world: World, flow: Flow, direction: str) -> bool:
@@ -64,7 +61,8 @@ def kubernetes_port(port: dict[str, Any], flow: Flow) -> bool:
         return True
     if isinstance(number, str):
         return any(
-            (name, protocol, at) == (number, flow.protocol, flow.port) for name, protocol, at in flow.target.ports
+            (name, protocol, container_port) == (number, flow.protocol, flow.port)
+            for name, protocol, container_port in flow.target.ports
         )
     return bool(number <= flow.port <= port.get("endPort", number))
 
@@ -72,8 +70,8 @@ def kubernetes_port(port: dict[str, Any], flow: Flow) -> bool:
 def kubernetes_peer(world: World, policy: Policy, item: dict[str, Any], peer: Endpoint, by_address: bool) -> bool:
     if "ipBlock" in item:
         by_mode = peer.kind.value != "pod" and world.options.cidr_match_mode == "nodes"
-        knows_address = by_address or by_mode or peer.kind.value == "external"
-        return knows_address and in_block(peer, item["ipBlock"]["cidr"], item["ipBlock"].get("except") or [])
+        cidrs_apply = by_address or by_mode or peer.kind.value == "external"
+        return cidrs_apply and in_block(peer, item["ipBlock"]["cidr"], item["ipBlock"].get("except") or [])
     if peer.kind.value != "pod":
         return False
     if (world.engine.value == "kubernetes" or world.options.default_local_cluster) and peer.cluster != policy.cluster:
@@ -88,17 +86,17 @@ def cilium_end(world: World, flow: Flow, direction: str) -> bool:
     pod, peer = (flow.source, flow.target) if direction == "egress" else (flow.target, flow.source)
     if pod.kind.value != "pod" or pod is peer or world.options.enforcement_mode == "never":
         return True
-    closed, lets = world.options.enforcement_mode == "always", False
+    default_deny, matched = world.options.enforcement_mode == "always", False
     for policy in world.policies:
         if policy.cluster != pod.cluster:
             continue
         if policy.kind.value == "knp":
             spec = policy.specs[0]
-            here = policy.namespace == pod.namespace and meets(spec.get("podSelector") or {}, pod.labels)
-            if here and direction in kubernetes_directions(spec):
-                closed = True
+            selected = policy.namespace == pod.namespace and meets(spec.get("podSelector") or {}, pod.labels)
+            if selected and direction in kubernetes_directions(spec):
+                default_deny = True
                 for rule in spec.get(direction) or []:
-                    lets |= kubernetes_rule(world, policy, rule, direction, flow, peer, by_address=False)
+                    matched |= kubernetes_rule(world, policy, rule, direction, flow, peer, by_address=False)
             continue
         for spec in policy.specs:
             if not cilium_subject(world, policy, spec, pod):
@@ -108,11 +106,13 @@ def cilium_end(world: World, flow: Flow, direction: str) -> bool:
             ):
                 return False
             if spec.get(direction) or spec.get(direction + "Deny"):
-                closed |= (spec.get("enableDefaultDeny") or {}).get(direction, True)
-            lets |= any(cilium_rule(world, policy, rule, direction, flow, peer) for rule in spec.get(direction) or [])
+                default_deny |= (spec.get("enableDefaultDeny") or {}).get(direction, True)
+            matched |= any(
+                cilium_rule(world, policy, rule, direction, flow, peer) for rule in spec.get(direction) or []
+            )
     if direction == "ingress" and is_on_own_node(pod, peer) and world.options.allow_localhost != "policy":
         return True
-    return lets or not closed
+    return matched or not default_deny
 
 
 def cilium_subject(world: World, policy: Policy, spec: dict[str, Any], pod: Endpoint) -> bool:
@@ -129,20 +129,25 @@ def cilium_labels(world: World, pod: Endpoint) -> dict[str, str]:
 
 
 def cilium_rule(world: World, policy: Policy, rule: dict[str, Any], direction: str, flow: Flow, peer: Endpoint) -> bool:
-    side = "from" if direction == "ingress" else "to"
+    prefix = "from" if direction == "ingress" else "to"
     ports = rule.get("toPorts")
     if ports and not any(cilium_port(port, flow) for item in ports for port in item["ports"]):
         return False
-    peers = {key: value for key, value in rule.items() if key not in ("toPorts", "icmps") and key.startswith(side)}
+    peers = {key: value for key, value in rule.items() if key not in ("toPorts", "icmps") and key.startswith(prefix)}
     if not peers:
         return bool(ports)
-    outside = peer.kind.value == "external" or (peer.kind.value != "pod" and world.options.cidr_match_mode == "nodes")
+    cidrs_apply = peer.kind.value == "external" or (
+        peer.kind.value != "pod" and world.options.cidr_match_mode == "nodes"
+    )
     pod = flow.target if direction == "ingress" else flow.source
     return (
-        any(cilium_peer(world, policy, each, peer) for each in peers.get(side + "Endpoints", []))
-        or any(cilium_entity(policy, each, peer, pod) for each in peers.get(side + "Entities", []))
-        or (outside and any(in_block(peer, each, []) for each in peers.get(side + "CIDR", [])))
-        or (outside and any(in_block(peer, s["cidr"], s.get("except", [])) for s in peers.get(side + "CIDRSet", [])))
+        any(cilium_peer(world, policy, each, peer) for each in peers.get(prefix + "Endpoints", []))
+        or any(cilium_entity(policy, each, peer, pod) for each in peers.get(prefix + "Entities", []))
+        or (cidrs_apply and any(in_block(peer, each, []) for each in peers.get(prefix + "CIDR", [])))
+        or (
+            cidrs_apply
+            and any(in_block(peer, s["cidr"], s.get("except", [])) for s in peers.get(prefix + "CIDRSet", []))
+        )
     )
 
 

@@ -1,4 +1,4 @@
-"""Two readings of the same promises agree on every flow of every small world; what is called dead never decides."""
+"""Property tests of the Kubernetes and Cilium evaluators against the reference evaluator."""
 
 from __future__ import annotations
 
@@ -80,8 +80,8 @@ networks = st.sampled_from(["10.1.0.0/16", "10.1.0.2/32", "192.168.0.0/16", "203
 blocks = st.fixed_dictionaries({"cidr": st.just("0.0.0.0/0")}, optional={"except": st.lists(networks, max_size=2)})
 
 
-def few(items: st.SearchStrategy[Any], most: int = 2) -> st.SearchStrategy[list[Any]]:
-    return st.lists(items, max_size=most)
+def few(items: st.SearchStrategy[Any], max_size: int = 2) -> st.SearchStrategy[list[Any]]:
+    return st.lists(items, max_size=max_size)
 
 
 kubernetes_peers = st.one_of(
@@ -97,8 +97,8 @@ kubernetes_ports = st.one_of(
 )
 
 
-def kubernetes_rules(side: str) -> st.SearchStrategy[dict[str, Any]]:
-    return st.fixed_dictionaries({}, optional={side: few(kubernetes_peers), "ports": few(kubernetes_ports)})
+def kubernetes_rules(prefix: str) -> st.SearchStrategy[dict[str, Any]]:
+    return st.fixed_dictionaries({}, optional={prefix: few(kubernetes_peers), "ports": few(kubernetes_ports)})
 
 
 kubernetes_specs = st.fixed_dictionaries(
@@ -148,11 +148,11 @@ cilium_ports = st.fixed_dictionaries(
 
 
 @st.composite
-def cilium_rules(draw: st.DrawFn, side: str) -> dict[str, Any]:
+def cilium_rules(draw: st.DrawFn, prefix: str) -> dict[str, Any]:
     peers: dict[str, Any] = draw(
         st.sampled_from([{}, "Endpoints", "Entities", "CIDR", "CIDRSet"]).flatmap(
-            lambda sort: (
-                st.just({}) if not isinstance(sort, str) else st.fixed_dictionaries({side + sort: few(_PEERS[sort])})
+            lambda kind: (
+                st.just({}) if not isinstance(kind, str) else st.fixed_dictionaries({prefix + kind: few(_PEERS[kind])})
             )
         )
     )
@@ -203,26 +203,26 @@ cilium_options = st.builds(
 
 
 def world_with(engine: Engine, policies: list[Policy], options: EngineOptions | None = None) -> World:
-    """Policies of one name would be one object: each gets a name of its own."""
+    """Build a world, making the policy names unique."""
     named = tuple(replace(policy, name=f"{policy.name}{number}") for number, policy in enumerate(policies))
     return World(engine, ENDPOINTS, named, NAMESPACES, options=options or EngineOptions())
 
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(kubernetes_policies, max_size=4))
-def test_kubernetes_is_read_alike_twice(policies: list[Policy]) -> None:
+def test_kubernetes_agrees_with_reference(policies: list[Policy]) -> None:
     agree(world_with(Engine.KUBERNETES, policies))
 
 
 @settings(max_examples=100, deadline=None)
 @given(st.lists(cilium_policies, max_size=4), cilium_options)
-def test_cilium_is_read_alike_twice(policies: list[Policy], options: EngineOptions) -> None:
+def test_cilium_agrees_with_reference(policies: list[Policy], options: EngineOptions) -> None:
     agree(world_with(Engine.CILIUM, policies, options))
 
 
 @settings(max_examples=40, deadline=None)
 @given(st.lists(cilium_policies, max_size=3))
-def test_a_dead_rule_decides_no_flow(policies: list[Policy]) -> None:
+def test_dead_rules_decide_no_flow(policies: list[Policy]) -> None:
     world = world_with(Engine.CILIUM, policies)
     dead = {(each.cluster, each.rule) for each in dead_rules(world)}
     evaluator = Evaluator(world)
@@ -235,5 +235,11 @@ def test_a_dead_rule_decides_no_flow(policies: list[Policy]) -> None:
 def agree(world: World) -> None:
     evaluator = Evaluator(world)
     for flow in FLOWS:
-        ours, naive = evaluator.decide(flow).allowed, reference_evaluator.allowed(world, flow)
-        assert ours is naive, (flow.source.name, flow.target.name, flow.protocol, flow.port, evaluator.decide(flow))
+        actual, expected = evaluator.decide(flow).allowed, reference_evaluator.allowed(world, flow)
+        assert actual is expected, (
+            flow.source.name,
+            flow.target.name,
+            flow.protocol,
+            flow.port,
+            evaluator.decide(flow),
+        )

@@ -1,4 +1,4 @@
-"""What Kubernetes and Cilium promise, flow by flow: every vector that is sure."""
+"""Flow evaluation under Kubernetes and Cilium, checked against test vectors."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ VECTORS = [*flow_vectors(Engine.KUBERNETES), *flow_vectors(Engine.CILIUM)]
 
 
 @pytest.mark.parametrize("vector", VECTORS, ids=[vector.id for vector in VECTORS])
-def test_a_flow_meets_what_the_product_promises(vector: FlowVector) -> None:
+def test_flow_vectors(vector: FlowVector) -> None:
     decision = Evaluator(vector.world).decide(vector.flow)
     assert (decision.allowed, decision.egress.decider, decision.ingress.decider) == (
         vector.allowed,

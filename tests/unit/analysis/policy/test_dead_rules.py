@@ -1,4 +1,4 @@
-"""Rules of Kubernetes and Cilium that can never do anything are found, with the reason."""
+"""Detection and explanation of dead Kubernetes and Cilium rules."""
 
 from __future__ import annotations
 
@@ -13,23 +13,23 @@ VECTORS = [*dead_rule_vectors(Engine.KUBERNETES), *dead_rule_vectors(Engine.CILI
 
 
 @pytest.mark.parametrize("vector", VECTORS, ids=[vector.id for vector in VECTORS])
-def test_dead_rules_are_found_and_no_others(vector: Raw) -> None:
-    found = dead_rules_of_union(vector.world)
+def test_dead_rule_vectors(vector: Raw) -> None:
+    dead = dead_rules_of_union(vector.world)
     expected = [(each["rule"], each["reason"], each.get("by", "")) for each in vector.fields["expect"]["dead"]]
-    assert [(each.rule, each.reason, each.by) for each in found] == expected
-    assert all(each.explanation for each in found)
+    assert [(each.rule, each.reason, each.by) for each in dead] == expected
+    assert all(each.explanation for each in dead)
 
 
-def test_a_contradiction_is_told_in_the_labels_own_words() -> None:
-    both = {"matchLabels": {"geography": "us-east-2"}, "matchExpressions": [one_of("geography", "us-west-1")]}
-    policy = {"kind": "ccnp", "name": "w", "spec": {"endpointSelector": {}, "ingress": [{"fromEndpoints": [both]}]}}
-    (found,) = dead_rules_of_union(world_of({"engine": "cilium", "policies": [policy]}))
-    assert found.explanation == (
-        'the label "geography" cannot be "us-east-2" and "us-west-1" at once: a label has one value'
+def test_contradiction_names_label_and_values() -> None:
+    selector = {"matchLabels": {"geography": "us-east-2"}, "matchExpressions": [one_of("geography", "us-west-1")]}
+    policy = {"kind": "ccnp", "name": "w", "spec": {"endpointSelector": {}, "ingress": [{"fromEndpoints": [selector]}]}}
+    (dead,) = dead_rules_of_union(world_of({"engine": "cilium", "policies": [policy]}))
+    assert dead.explanation == (
+        'the label "geography" cannot simultaneously be "us-east-2" and "us-west-1": a label has one value'
     )
 
 
-def test_an_allowance_that_a_denial_only_narrows_is_alive() -> None:
+def test_partially_denied_allow_rule_is_not_dead() -> None:
     spec = {
         "endpointSelector": {},
         "ingress": [{"fromEndpoints": [{}], "toPorts": [{"ports": [{"port": "1", "endPort": 20}]}]}],
@@ -39,26 +39,26 @@ def test_an_allowance_that_a_denial_only_narrows_is_alive() -> None:
     assert dead_rules_of_union(world_of({"engine": "cilium", "policies": [policy]})) == ()
 
 
-def test_a_service_is_missed_only_where_services_are_known() -> None:
-    named = {"toServices": [{"k8sService": {"serviceName": "db", "namespace": "web"}}]}
-    policy = {"kind": "ccnp", "name": "w", "spec": {"endpointSelector": {}, "egress": [named]}}
+def test_reports_missing_service_only_if_services_are_known() -> None:
+    rule = {"toServices": [{"k8sService": {"serviceName": "db", "namespace": "web"}}]}
+    policy = {"kind": "ccnp", "name": "w", "spec": {"endpointSelector": {}, "egress": [rule]}}
     group = {"engine": "cilium", "policies": [policy]}
     assert dead_rules_of_union(world_of(group)) == ()
-    (found,) = dead_rules_of_union(world_of(group | {"options": {"cilium_services": {"web/other": {"selector": {}}}}}))
-    assert (found.reason, "no service" in found.explanation) == ("no-matching-peers", True)
+    (dead,) = dead_rules_of_union(world_of(group | {"options": {"cilium_services": {"web/other": {"selector": {}}}}}))
+    assert (dead.reason, "Service does not exist" in dead.explanation) == ("no-matching-peers", True)
 
 
 @pytest.mark.parametrize("engine", ["cilium", "kubernetes"])
-def test_what_no_api_would_take_decides_nothing_and_is_told(engine: str) -> None:
+def test_invalid_policy_is_reported_and_not_enforced(engine: str) -> None:
     selector = {"matchExpressions": [{"key": "app", "operator": "Is", "values": ["a"]}]}
     policy = {"kind": "knp", "name": "k", "ns": "web", "spec": {"podSelector": selector}}
     world = world_of({"engine": engine, "policies": [policy]})
-    (found,) = dead_rules_of_union(world)
-    assert (found.rule, found.reason) == ("knp/web/k", "refused")
-    assert "'Is'" in found.explanation
+    (dead,) = dead_rules_of_union(world)
+    assert (dead.rule, dead.reason) == ("knp/web/k", "invalid")
+    assert "'Is'" in dead.explanation
     plain = next(each for each in world.endpoints if each.name == "a-plain")
-    outside = next(each for each in world.endpoints if each.name == "ext")
-    assert Evaluator(world).decide(Flow(outside, plain, Protocol.TCP, 80)).allowed
+    external = next(each for each in world.endpoints if each.name == "ext")
+    assert Evaluator(world).decide(Flow(external, plain, Protocol.TCP, 80)).allowed
 
 
 def one_of(key: str, *values: str) -> dict[str, object]:

@@ -1,4 +1,4 @@
-"""The linter says what is wrong with manifests, where, and what they come to, in words that need no explanation."""
+"""The findings, messages, output formats and exit codes of `meshproof policy lint`."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ KUBERNETES = """
 
 @pytest.fixture
 def run(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Run:
-    """Runs the command in a folder of its own; returns its exit code and what it printed."""
+    """Run the command in a temporary directory and return (exit code, output)."""
     monkeypatch.chdir(tmp_path)
 
     def command(*arguments: str) -> tuple[int, str]:
@@ -62,34 +62,34 @@ def found(*texts: str) -> Linted:
 
 
 def told(*texts: str) -> list[tuple[str, int]]:
-    """Sort and line of the findings; the first line of a manifest here is empty, so `apiVersion` is in line 2."""
+    """Return (rule id, line) per finding. The manifests above start with an empty line, so `apiVersion` is line 2."""
     return [(each.check, each.line) for each in found(*texts).findings]
 
 
-def test_the_published_sample_is_explained(run: Run) -> None:
+def test_explains_published_sample(run: Run) -> None:
     code, text = run(str(SAMPLE))
-    words = " ".join(text.split())
+    output = " ".join(text.split())
     assert code == FINDINGS
-    assert "Four rules (ingress 1 and 2, egress 1 and 2) can never match" in words
-    assert 'The label geography cannot be "us-east-2" and "us-west-1" at once: a label has one value.' in words
-    assert '`geography == "us-east-2" || geography == "us-west-1"` was meant' in words
-    assert '`geography in {"us-east-2", "us-west-1"}`' in words
-    assert "What remains denies everything, in both directions" in words
-    assert "take no new connection and open none: DNS is blocked too." in words
-    assert "Correcting its rules is not enough: DNS needs a rule of its own" in words
-    assert "federation or by a labelled GlobalNetworkSet" in words
+    assert "Four rules (ingress 1 and 2, egress 1 and 2) can never match" in output
+    assert 'The label geography cannot be both "us-east-2" and "us-west-1": a label has one value.' in output
+    assert 'Use `geography == "us-east-2" || geography == "us-west-1"`' in output
+    assert '`geography in {"us-east-2", "us-west-1"}`' in output
+    assert "The policy effectively denies all ingress and egress" in output
+    assert "cannot accept or open new connections. DNS is blocked too." in output
+    assert "Fixing the rules is not enough: add a rule for DNS" in output
+    assert "federation or a labelled GlobalNetworkSet" in output
 
 
-def test_the_sample_is_the_published_policy() -> None:
+def test_sample_matches_vector() -> None:
     (manifest,) = read_manifests("sample", SAMPLE.read_text(encoding="utf-8"))
     assert manifest.document["spec"] == document()["library"]["seed-s1"]["spec"]  # type: ignore[union-attr]
 
 
-def test_a_policy_that_is_well_is_left_in_peace(run: Run) -> None:
+def test_valid_policy_has_no_findings(run: Run) -> None:
     good = document()["library"]["good-a"]
     object_ = {"apiVersion": "projectcalico.org/v3", "kind": "GlobalNetworkPolicy", "metadata": {"name": good["name"]}}
     Path("good.json").write_text(json.dumps(object_ | {"spec": good["spec"]}), encoding="utf-8")
-    assert run("good.json") == (CLEAN, "1 object, nothing to complain about\n")
+    assert run("good.json") == (CLEAN, "1 object, no findings\n")
 
 
 @pytest.mark.parametrize(
@@ -142,7 +142,7 @@ def test_a_policy_that_is_well_is_left_in_peace(run: Run) -> None:
         (CILIUM + "      ingress: [{toPorts: [{ports: [{port: 80}]}]}]", [("invalid", 7)]),
         (CILIUM + "      ingress:\n      -", [("invalid", 8)]),
         (CILIUM, [("invalid", 5)]),
-        (CILIUM + "      ingress: [{fromEntities: [nobody]}]", [("invalid", 7)]),
+        (CILIUM + "      ingress: [{fromEntities: [bogus]}]", [("invalid", 7)]),
         (
             "\napiVersion: cilium.io/v2\nkind: CiliumCIDRGroup\nmetadata: {name: g}\nspec: {externalCIDRs: [1.0.0.0]}",
             [("invalid", 5)],
@@ -157,7 +157,7 @@ def test_a_policy_that_is_well_is_left_in_peace(run: Run) -> None:
         ),
     ],
 )
-def test_mistakes_are_found_in_their_lines(text: str, expected: list[tuple[str, int]]) -> None:
+def test_reports_rule_id_and_line(text: str, expected: list[tuple[str, int]]) -> None:
     assert told(text) == expected
 
 
@@ -169,58 +169,57 @@ def test_mistakes_are_found_in_their_lines(text: str, expected: list[tuple[str, 
         "apiVersion: policy.networking.k8s.io/v1alpha1\nkind: AdminNetworkPolicy",
     ],
 )
-def test_objects_of_other_kinds_are_none_of_its_business(kind: str) -> None:
+def test_skips_other_kinds(kind: str) -> None:
     assert found(f"{kind}\nmetadata: {{name: x}}\nsepc: {{}}") == Linted((), 0, others=1)
 
 
-def test_files_of_other_tools_in_the_same_folder_are_left_alone() -> None:
+def test_skips_non_kubernetes_files() -> None:
     assert found("resources: [policy.yaml]", "- op: replace\n  path: /spec", "replicas: 3") == Linted((), 0, others=2)
     assert told("- apiVersion: networking.k8s.io/v1\n  kind: NetworkPolicy") == [("no-object", 1)]
 
 
-def test_it_says_when_there_was_nothing_to_look_at(run: Run) -> None:
+def test_reports_input_without_policies(run: Run) -> None:
     Path("p.yaml").write_text("apiVersion: v1\nkind: Service\nmetadata: {name: x}", encoding="utf-8")
-    assert run("p.yaml") == (CLEAN, "no network policy to look at: 1 object of other kinds\n")
+    assert run("p.yaml") == (CLEAN, "no network policy found: 1 object of other kinds\n")
 
 
 @pytest.mark.parametrize(
-    ("text", "words"),
+    ("text", "expected"),
     [
-        (CALICO.replace("{name: g}", "{name: {{ .Release.Name }}}"), "lint what it makes: `helm template"),
-        ("{{- if .Values.policy }}\na: b\n{{- end }}", "lint what it makes: `helm template"),
-        (CALICO + "       order: 1", "the line is indented otherwise"),
-        (CALICO + "\t  order: 1", "never with tabs"),
+        (CALICO.replace("{name: g}", "{name: {{ .Release.Name }}}"), "render it first: `helm template"),
+        ("{{- if .Values.policy }}\na: b\n{{- end }}", "render it first: `helm template"),
+        (CALICO + "       order: 1", "check the indentation"),
+        (CALICO + "\t  order: 1", "spaces, not tabs"),
     ],
 )
-def test_what_is_no_yaml_is_told_with_what_is_mostly_behind_it(text: str, words: str) -> None:
-    (only,) = found(text).findings
-    assert only.check == "not-yaml"
-    assert words in only.remedy
+def test_yaml_error_has_remedy(text: str, expected: str) -> None:
+    (finding,) = found(text).findings
+    assert finding.check == "not-yaml"
+    assert expected in finding.remedy
 
 
-def test_a_value_of_the_wrong_sort_is_told_in_the_words_of_its_author() -> None:
+def test_type_error_message_and_remedy() -> None:
     def remedy(text: str) -> tuple[str, str]:
-        (only,) = found(text).findings
-        return only.message, only.remedy
+        (finding,) = found(text).findings
+        return finding.message, finding.remedy
 
     number = CILIUM + "      ingress: [{toPorts: [{ports: [{port: 80}]}]}]"
-    place = "spec.ingress[0].toPorts[0].ports[0].port"
-    assert remedy(number) == (f"{place} has to be a text, and is the number 80", "put it in quotes")
+    location = "spec.ingress[0].toPorts[0].ports[0].port"
+    assert remedy(number) == (f"{location} must be a string, got the number 80", "quote the value")
     text = CALICO + "      types: Ingress"
-    assert remedy(text) == ("spec.types has to be a list, and is the text 'Ingress'", "write [Ingress]")
+    assert remedy(text) == ("spec.types must be a list, got the string 'Ingress'", "write [Ingress]")
 
 
 @pytest.mark.parametrize("text", [CALICO, KUBERNETES, CILIUM])
 @pytest.mark.parametrize("value", ["x", "5", "true", "[[1]]", "{a: {b: c}}", "[null]"])
-def test_nothing_that_may_stand_anywhere_stops_it(text: str, value: str) -> None:
-    """What is wrong is told of the object itself; no value gets as far as the rules."""
+def test_arbitrary_field_values_do_not_crash(text: str, value: str) -> None:
     lines = dedent(text + "      ingress: [{}]\n      egress: [{}]").strip().splitlines()
     for number, line in enumerate(lines):
         changed = [*lines[:number], f"{line.partition(':')[0]}: {value}", *lines[number + 1 :]]
         found("\n".join(each for each in changed if each.strip()))
 
 
-def test_objects_of_lists_and_of_later_documents_have_their_own_lines() -> None:
+def test_line_numbers_in_lists_and_later_documents() -> None:
     text = """
         apiVersion: v1
         kind: List
@@ -242,15 +241,15 @@ def test_objects_of_lists_and_of_later_documents_have_their_own_lines() -> None:
     assert told(text) == [("unknown-field", 11), ("unknown-field", 17)]
 
 
-def test_the_misspelt_field_is_told_with_what_was_meant(run: Run) -> None:
+def test_suggests_correction_for_misspelled_field(run: Run) -> None:
     Path("p.yaml").write_text(dedent(CALICO + "      ingress: [{action: Allow, desination: {}}]"), encoding="utf-8")
     code, text = run("p.yaml")
     assert code == FINDINGS
     assert "GlobalNetworkPolicy has no field spec.ingress[0].desination" in text
-    assert "'destination' was meant." in text
+    assert "Use 'destination'." in text
 
 
-def test_the_same_policy_of_three_clusters_is_no_conflict() -> None:
+def test_same_name_in_three_clusters_is_no_conflict() -> None:
     good = document()["library"]
     texts = [
         json.dumps(
@@ -266,14 +265,14 @@ def test_the_same_policy_of_three_clusters_is_no_conflict() -> None:
     assert found(*texts) == Linted((), 3)
 
 
-def test_dns_that_another_policy_allows_is_not_missed() -> None:
+def test_dns_allowed_by_another_policy() -> None:
     narrow = KUBERNETES + "      policyTypes: [Egress]\n      egress: [{ports: [{port: 443}]}]"
     dns = KUBERNETES.replace("name: k", "name: dns") + (
         "      policyTypes: [Egress]\n      egress: [{ports: [{port: 53, protocol: UDP}]}]"
     )
-    elsewhere = dns.replace("app: db", "app: other")
+    other_pods = dns.replace("app: db", "app: other")
     assert told(narrow, dns) == []
-    assert told(narrow, elsewhere) == [("dns-blocked", 8)]
+    assert told(narrow, other_pods) == [("dns-blocked", 8)]
 
 
 DENIAL = "      types: [Ingress]\n      ingress: [{action: Deny, source: {nets: [203.0.113.0/24]}}]"
@@ -290,7 +289,7 @@ TIER = """
     [
         ([CALICO + DENIAL], [("denies-everything", 2)]),
         ([CALICO + DENIAL.replace("}]", "}, {action: Allow}]")], []),
-        ([CALICO + DENIAL.replace("}]", "}, {action: Deny}]")], []),  # it says so itself
+        ([CALICO + DENIAL.replace("}]", "}, {action: Deny}]")], []),  # explicit deny-all
         ([CILIUM + "      ingressDeny: [{fromEntities: [world]}]"], [("denies-everything", 2)]),
         ([CILIUM + "      ingressDeny: [{fromEntities: [all]}]"], []),
         (
@@ -299,13 +298,11 @@ TIER = """
         ),
     ],
 )
-def test_who_denies_some_denies_everything_unless_something_is_allowed(
-    texts: list[str], expected: list[tuple[str, int]]
-) -> None:
+def test_deny_only_policy_denies_everything(texts: list[str], expected: list[tuple[str, int]]) -> None:
     assert told(*texts) == expected
 
 
-def test_what_a_later_tier_allows_does_not_help_one_before_it() -> None:
+def test_later_tier_does_not_override_default_deny() -> None:
     first = CALICO.replace("name: g", "name: first") + "      tier: security\n" + DENIAL
     allowed = CALICO + "      types: [Ingress]\n      ingress: [{action: Allow}]"
     passing = first.replace("}]", "}, {action: Pass}]")
@@ -318,7 +315,7 @@ def test_what_a_later_tier_allows_does_not_help_one_before_it() -> None:
     assert told(first, allowed, TIER.replace("order: 100", "order: 100, defaultAction: Pass")) == []
 
 
-def test_dns_that_an_earlier_tier_allows_is_not_missed() -> None:
+def test_dns_allowed_by_earlier_tier() -> None:
     dns = CALICO.replace("name: g", "name: dns") + (
         "      tier: security\n      types: [Egress]\n"
         "      egress: [{action: Allow, protocol: UDP, destination: {ports: [53]}}, {action: Pass}]"
@@ -330,7 +327,7 @@ def test_dns_that_an_earlier_tier_allows_is_not_missed() -> None:
     assert told(dns.replace("UDP", "SCTP"), narrow, TIER) == [("dns-blocked", 8)]
 
 
-def test_network_sets_beside_policies_do_not_stand_for_all_who_are_there() -> None:
+def test_network_sets_and_host_endpoints_are_not_an_inventory() -> None:
     others = """
         apiVersion: projectcalico.org/v3
         kind: GlobalNetworkSet
@@ -347,12 +344,12 @@ def test_network_sets_beside_policies_do_not_stand_for_all_who_are_there() -> No
     assert found(policy, others, host) == Linted((), 3)
 
 
-def test_a_rule_for_ipv6_is_not_in_the_shadow_of_one_for_ipv4() -> None:
+def test_ipv4_rule_does_not_shadow_ipv6_rule() -> None:
     rules = [f"{{action: Allow, source: {{nets: ['{net}']}}}}" for net in ("0.0.0.0/0", "::/0")]
     assert told(CALICO + f"      ingress: [{', '.join(rules)}]") == []
 
 
-def test_a_rule_that_means_another_namespace_is_told_how_to_say_so() -> None:
+def test_suggests_namespace_selector() -> None:
     policy = CALICO.replace("GlobalNetworkPolicy", "NetworkPolicy").replace("{name: g}", "{name: g, namespace: web}")
     rule = "{action: Allow, source: {selector: projectcalico.org/namespace == 'db'}}"
     (dead, *_) = (
@@ -361,14 +358,14 @@ def test_a_rule_that_means_another_namespace_is_told_how_to_say_so() -> None:
     assert '`namespaceSelector: projectcalico.org/name == "db"`' in dead.remedy
 
 
-def test_a_rule_of_another_policy_is_called_as_its_reader_knows_it() -> None:
+def test_names_shadowing_rule_of_another_policy() -> None:
     first = CALICO.replace("name: g", "name: first") + "      order: 1\n      ingress: [{action: Deny}]"
     second = CALICO + "      order: 2\n      ingress: [{action: Allow}]"
     (shadowed,) = (each for each in found(first, second).findings if each.check == "shadowed")
     assert shadowed.message.endswith("by ingress rule 1 of GlobalNetworkPolicy first")
 
 
-def test_who_is_there_is_taken_into_account(run: Run) -> None:
+def test_endpoints_option(run: Run) -> None:
     pod = {
         "kind": "Pod",
         "metadata": {"name": "db-0", "namespace": "us-east-1", "labels": {"app": "cockroachdb"}},
@@ -378,11 +375,11 @@ def test_who_is_there_is_taken_into_account(run: Run) -> None:
     Path("pods.json").write_text(json.dumps({"kind": "List", "items": [pod]}), encoding="utf-8")
     code, text = run(str(SAMPLE), "--endpoints", "pods.json")
     assert code == FINDINGS
-    assert "nobody has the label geography" in text
+    assert "no endpoint has the label geography" in text
     assert "Four rules" in text
 
 
-def test_json_has_everything_that_the_text_has(run: Run) -> None:
+def test_json_output(run: Run) -> None:
     code, text = run(str(SAMPLE), "--format", "json")
     report = json.loads(text)
     assert code == FINDINGS
@@ -394,67 +391,67 @@ def test_json_has_everything_that_the_text_has(run: Run) -> None:
     assert {each["object"] for each in dead} == {"GlobalNetworkPolicy default.geography-isolation"}
 
 
-def test_sarif_has_what_the_standard_requires(run: Run) -> None:
+def test_sarif_output(run: Run) -> None:
     code, text = run(str(SAMPLE), "--format", "sarif")
     log = json.loads(text)
     assert code == FINDINGS
     assert log["version"] == "2.1.0"
-    (one,) = log["runs"]
-    rules = one["tool"]["driver"]["rules"]
-    assert one["tool"]["driver"]["name"]
+    (sarif_run,) = log["runs"]
+    rules = sarif_run["tool"]["driver"]["rules"]
+    assert sarif_run["tool"]["driver"]["name"]
     assert len({rule["id"] for rule in rules}) == len(rules)
-    for result in one["results"]:
+    for result in sarif_run["results"]:
         assert rules[result["ruleIndex"]]["id"] == result["ruleId"]
         assert result["level"] in ("error", "warning", "note")
         assert result["message"]["text"].endswith(".")
-        place = result["locations"][0]["physicalLocation"]
-        assert place["artifactLocation"]["uri"].endswith("policy-sample.yaml")
-        assert place["region"]["startLine"] >= 1
+        location = result["locations"][0]["physicalLocation"]
+        assert location["artifactLocation"]["uri"].endswith("policy-sample.yaml")
+        assert location["region"]["startLine"] >= 1
 
 
-def test_standard_input_and_folders_are_read(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reads_stdin_and_directories(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stdin", StringIO(dedent(CALICO)))
-    assert run("-") == (CLEAN, "1 object, nothing to complain about\n")
+    assert run("-") == (CLEAN, "1 object, no findings\n")
     Path("inside").mkdir()
     Path("inside/p.yml").write_text(dedent(CALICO), encoding="utf-8")
-    assert run("inside") == (CLEAN, "1 object, nothing to complain about\n")
+    assert run("inside") == (CLEAN, "1 object, no findings\n")
 
 
 @pytest.mark.parametrize(
-    ("arguments", "words"),
+    ("arguments", "expected"),
     [
         (["missing.yaml"], "missing.yaml cannot be read: No such file or directory"),
         (["."], "there is no .yaml or .yml or .json file in ."),
-        ([str(SAMPLE), "--endpoints", str(SAMPLE)], "there is no pod in it"),
+        ([str(SAMPLE), "--endpoints", str(SAMPLE)], "no pods found"),
     ],
 )
-def test_wrong_usage_is_told_apart_from_findings(run: Run, arguments: list[str], words: str) -> None:
+def test_usage_errors(run: Run, arguments: list[str], expected: str) -> None:
     code, text = run(*arguments)
     assert code == USAGE
-    assert words in text
+    assert expected in text
 
 
-def test_notes_alone_do_not_fail_a_pipeline(run: Run) -> None:
+def test_notes_do_not_fail(run: Run) -> None:
     Path("p.yaml").write_text(dedent(CILIUM + "      ingress: [{}]"), encoding="utf-8")
     code, text = run("p.yaml")
     assert code == CLEAN
     assert "1 note in 1 object" in text
 
 
-def test_colours_are_for_terminals_alone(run: Run) -> None:
+def test_colours_only_on_terminal(run: Run) -> None:
     _, text = run(str(SAMPLE))
     assert "\x1b" not in text
-    linted = lint(read_manifests("sample", SAMPLE.read_text(encoding="utf-8")))
-    assert "\x1b[31;1merror" in as_text(linted, COLOURED)
+    result = lint(read_manifests("sample", SAMPLE.read_text(encoding="utf-8")))
+    assert "\x1b[31;1merror" in as_text(result, COLOURED)
 
 
-def test_the_page_shows_what_is_really_printed(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_guide_shows_actual_output(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(SAMPLE.parents[2])
     _, text = run("docs/guides/policy-sample.yaml")
     assert text in (SAMPLE.parent / "policy-lint.md").read_text(encoding="utf-8")
 
 
-def test_every_sort_of_finding_is_documented() -> None:
+def test_every_rule_id_is_documented() -> None:
     page = (SAMPLE.parent / "policy-lint.md").read_text(encoding="utf-8")
     assert [check for check in CHECKS if f"`{check}`" not in page] == []
     assert {level for level, _ in CHECKS.values()} == set(Level)

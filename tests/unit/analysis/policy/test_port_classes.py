@@ -1,4 +1,4 @@
-"""The whole set: what all policies together open between regions, against what was meant."""
+"""Port partitioning, and the ports that complete policy sets allow between regions."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ VECTORS = [*set_vectors(Engine.CALICO), *set_vectors(Engine.CILIUM)]
 
 
 @pytest.mark.parametrize("vector", VECTORS, ids=[vector.id for vector in VECTORS])
-def test_a_set_opens_what_the_vector_says(vector: Raw) -> None:
+def test_policy_set_vectors(vector: Raw) -> None:
     evaluator = Evaluator(vector.world)
     expect = vector.fields["expect"]
     for pair, expected in expect["open"].items():
@@ -36,25 +36,24 @@ def test_a_set_opens_what_the_vector_says(vector: Raw) -> None:
     assert allowed(evaluator, "b-plain", "a-db-0", 26257) is (expect["unlabelled_remote_to_26257"] == "allow")
 
 
-def test_every_port_is_in_exactly_one_stretch() -> None:
-    edges = port_edges(world_of(CILIUM_SET))
-    assert edges[0][0] == 1
-    assert edges[-1][1] == 65535
-    assert all(one[1] + 1 == other[0] for one, other in pairwise(edges))
-    assert {(53, 53), (8080, 8080), (26257, 26257)} <= set(edges)
+def test_ranges_partition_port_space() -> None:
+    ranges = port_edges(world_of(CILIUM_SET))
+    assert ranges[0][0] == 1
+    assert ranges[-1][1] == 65535
+    assert all(lower[1] + 1 == upper[0] for lower, upper in pairwise(ranges))
+    assert {(53, 53), (8080, 8080), (26257, 26257)} <= set(ranges)
 
 
-def test_a_stretch_tells_of_every_port_in_it() -> None:
-    """The port in the middle of each stretch meets the same fate as its first."""
+def test_decision_is_constant_within_range() -> None:
     world = world_of(CILIUM_SET)
     evaluator = Evaluator(world)
     source, target = named(world, "a-client"), named(world, "a-db-0")
     for first, last in port_edges(world):
-        fates = {
+        decisions = {
             evaluator.decide(Flow(source, target, Protocol.TCP, port)).allowed
             for port in (first, (first + last) // 2, last)
         }
-        assert len(fates) == 1
+        assert len(decisions) == 1
 
 
 def named(world: World, name: str) -> Endpoint:
@@ -62,8 +61,8 @@ def named(world: World, name: str) -> Endpoint:
 
 
 def allowed(evaluator: Evaluator, source: str, target: str, port: int, protocol: Protocol = Protocol.TCP) -> bool:
-    ends = named(evaluator.world, source), named(evaluator.world, target)
-    return evaluator.decide(Flow(*ends, protocol, port)).allowed
+    endpoints = named(evaluator.world, source), named(evaluator.world, target)
+    return evaluator.decide(Flow(*endpoints, protocol, port)).allowed
 
 
 CILIUM_SET = {"engine": "cilium", "policies": ["cil-a", "cil-b"]}

@@ -1,4 +1,4 @@
-"""Facts of running clusters, read into the world that policies act in."""
+"""Building the input of policy evaluation from observed cluster state."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from tests.unit.analysis.world import perfect as calico_mesh
 
 
 def written(region: str, kind: str, api_version: str, spec: dict[str, Any], namespace: str = "") -> PolicyObject:
-    metadata = {"name": "it"} | ({"namespace": namespace} if namespace else {})
+    metadata = {"name": "example"} | ({"namespace": namespace} if namespace else {})
     document = {"apiVersion": api_version, "kind": kind, "metadata": metadata, "spec": spec}
-    return PolicyObject(region, kind, api_version, namespace, "it", json.dumps(document))
+    return PolicyObject(region, kind, api_version, namespace, "example", json.dumps(document))
 
 
-def pod(name: str, **other: Any) -> PolicyEndpoint:
+def pod(name: str, **overrides: Any) -> PolicyEndpoint:
     fields: dict[str, Any] = {
         "region": "us-east-1",
         "namespace": "web",
@@ -35,14 +35,14 @@ def pod(name: str, **other: Any) -> PolicyEndpoint:
         "labels": (("app", "front"),),
         "ports": (("http", "TCP", 8080), ("odd", "UDPLite", 1)),
     }
-    return PolicyEndpoint(**(fields | other))
+    return PolicyEndpoint(**(fields | overrides))
 
 
 def plans() -> tuple[Plan, Plan]:
     return calico_mesh().plan, cilium_plan()
 
 
-def test_networkpolicy_is_a_kind_of_two_groups() -> None:
+def test_distinguishes_network_policy_by_api_group() -> None:
     policies = Policies(
         objects=(
             written("us-east-1", "NetworkPolicy", "crd.projectcalico.org/v1", {"selector": "all()"}, "web"),
@@ -51,13 +51,13 @@ def test_networkpolicy_is_a_kind_of_two_groups() -> None:
             written("us-east-1", "Tier", "projectcalico.org/v3", {"order": 10}),
             written("us-east-1", "GlobalNetworkSet", "projectcalico.org/v3", {"nets": ["10.2.0.0/16"]}),
         ),
-        endpoints=(pod("front"), pod("agent", host_network=True), pod("coming", address=None)),
+        endpoints=(pod("front"), pod("agent", host_network=True), pod("pending", address=None)),
         namespaces=(LabelledNamespace("us-east-1", "web", (("team", "front"),)),),
         remotes=(RemoteKnowledge("us-east-1", "", "us-east-2", "federation", True),),
     )
     world = world_of(policies, plans()[0])
     assert world.engine is Engine.CALICO
-    assert [policy.path for policy in world.policies] == ["np/web/it", "knp/web/it"]
+    assert [policy.path for policy in world.policies] == ["np/web/example", "knp/web/example"]
     assert world.tiers[0].order == 10
     assert world.network_sets[0].nets == ("10.2.0.0/16",)
     assert [(each.name, each.kind) for each in world.endpoints] == [
@@ -75,7 +75,7 @@ KUBERNETES = NamedService(
 FRONT = NamedService("us-east-1", "web", "front", (), (("app", "front"),), None, (("TCP", 80, "http"),))
 
 
-def test_a_rule_that_names_a_service_is_about_the_pods_behind_it() -> None:
+def test_service_rule_matches_backends() -> None:
     egress = [{"action": "Allow", "destination": {"services": {"name": "front", "namespace": "web"}}}]
     policies = Policies(
         objects=(
@@ -96,16 +96,16 @@ def test_a_rule_that_names_a_service_is_about_the_pods_behind_it() -> None:
     assert not evaluator.decide(Flow(front, back, Protocol.TCP, 8080)).allowed
 
 
-def test_services_that_no_rule_names_are_left_out() -> None:
+def test_omits_unreferenced_services() -> None:
     policies = Policies((written("us-east-1", "Tier", "projectcalico.org/v3", {}),), (pod("front"),), services=(FRONT,))
     assert world_of(policies, plans()[0]).services == ()
 
 
-def test_cilium_knows_groups_of_networks_by_name_and_by_label() -> None:
+def test_cidr_group_by_name_and_label() -> None:
     spec = {
         "endpointSelector": {},
         "egress": [
-            {"toCIDRSet": [{"cidrGroupRef": "it"}]},
+            {"toCIDRSet": [{"cidrGroupRef": "example"}]},
             {"toCIDRSet": [{"cidrGroupSelector": {"matchLabels": {"a": "b"}}}]},
         ],
     }
@@ -122,7 +122,7 @@ def test_cilium_knows_groups_of_networks_by_name_and_by_label() -> None:
     allowed = evaluator.decide(Flow(front, inside, Protocol.TCP, 443))
     assert (allowed.allowed, allowed.decider, allowed.unresolved) == (True, "not-policed", "")
     denied = evaluator.decide(Flow(front, outside, Protocol.TCP, 443))
-    assert (denied.allowed, denied.unresolved) == (False, "cilium/web/it/egress/1")  # no group with that label is known
+    assert (denied.allowed, denied.unresolved) == (False, "cilium/web/example/egress/1")  # no group has that label
 
 
 @pytest.mark.parametrize(
@@ -135,9 +135,9 @@ def test_cilium_knows_groups_of_networks_by_name_and_by_label() -> None:
         ({"version": "v1.20.0", "policy-default-local-cluster": "false"}, False),
     ],
 )
-def test_a_cilium_world_knows_whom_selectors_mean(settings: dict[str, str], local: bool) -> None:
+def test_default_local_cluster_by_version_and_setting(settings: dict[str, str], local: bool) -> None:
     entry: dict[str, Any] = {"endpointSelector": {}, "ingress": [{}]}
-    document = {"apiVersion": "cilium.io/v2", "kind": "CiliumClusterwideNetworkPolicy", "metadata": {"name": "it"}}
+    document = {"apiVersion": "cilium.io/v2", "kind": "CiliumClusterwideNetworkPolicy", "metadata": {"name": "example"}}
     plan = plans()[1]
     policies = Policies(
         objects=(
@@ -157,7 +157,7 @@ def test_a_cilium_world_knows_whom_selectors_mean(settings: dict[str, str], loca
     assert world.options.cluster_names == {region.name: region.cluster_name for region in plan.regions}
 
 
-def test_during_an_upgrade_each_cluster_reads_selectors_as_its_own_version_does() -> None:
+def test_mixed_cilium_versions_use_per_cluster_defaults() -> None:
     plan = plans()[1]
     old, new = (region.name for region in plan.regions[:2])
     spec = {"endpointSelector": {}, "ingress": [{"fromEndpoints": [{"matchLabels": {"app": "front"}}]}]}
@@ -168,6 +168,6 @@ def test_during_an_upgrade_each_cluster_reads_selectors_as_its_own_version_does(
         settings=((old, "version", "1.18.3"), (new, "version", "1.19.0")),
     )
     evaluator = Evaluator(world_of(policies, plan))
-    here, there = evaluator.world.endpoints
-    assert evaluator.decide(Flow(there, here, Protocol.TCP, 8080)).allowed
-    assert not evaluator.decide(Flow(here, there, Protocol.TCP, 8080)).allowed
+    old_pod, new_pod = evaluator.world.endpoints
+    assert evaluator.decide(Flow(new_pod, old_pod, Protocol.TCP, 8080)).allowed
+    assert not evaluator.decide(Flow(old_pod, new_pod, Protocol.TCP, 8080)).allowed

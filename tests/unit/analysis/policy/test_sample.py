@@ -1,4 +1,4 @@
-"""The published sample policy is seen for what it is, and policies that work are not."""
+"""The net effect of the published sample policy and of working policies."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from analysis.policy.sample import SAMPLE, SAMPLE_REGION, read_sample
 from tests.unit.analysis.policy.vectors import dead_rule_vectors, document, library_policy
 
 
-def test_the_sample_isolates_everything_and_the_reading_says_why():
-    reading = read_sample()
-    assert reading.isolates_everything
-    assert len(reading.dead) == reading.rules == 4
-    assert reading.sentence == (
-        "4 of 4 rules dead; ingress deny-all, egress deny-all, DNS blocked: its source is nobody, ever: the label "
-        'geography cannot be "us-east-2" and "us-west-1" at once: a label has one value'
+def test_sample_isolates_everything():
+    result = read_sample()
+    assert result.isolates_everything
+    assert len(result.dead) == result.rules == 4
+    assert result.sentence == (
+        "4 of 4 rules dead; ingress deny-all, egress deny-all, DNS blocked: the source selector is unsatisfiable: "
+        'the label geography cannot be both "us-east-2" and "us-west-1": a label has one value'
     )
 
 
-def test_the_sample_is_that_of_the_vectors():
+def test_sample_matches_vector():
     assert dict(SAMPLE.specs[0]) == document()["library"]["seed-s1"]["spec"]
 
 
@@ -30,11 +30,11 @@ def test_the_sample_is_that_of_the_vectors():
     ("name", "egress", "dns"),
     [("seed-or", Effect.RESTRICTED, DnsEffect.BLOCKED), ("good-a", Effect.RESTRICTED, DnsEffect.OPEN)],
 )
-def test_policies_that_let_something_through_are_not_mistaken_for_it(name, egress, dns):
-    reading = read_sample(replace(library_policy(name), cluster=SAMPLE_REGION))
-    assert not reading.isolates_everything
-    assert not reading.dead
-    assert (reading.effects.egress, reading.effects.dns) == (egress, dns)
+def test_working_policies_do_not_isolate(name, egress, dns):
+    result = read_sample(replace(library_policy(name), cluster=SAMPLE_REGION))
+    assert not result.isolates_everything
+    assert not result.dead
+    assert (result.effects.egress, result.effects.dns) == (egress, dns)
 
 
 @pytest.mark.parametrize(
@@ -42,25 +42,25 @@ def test_policies_that_let_something_through_are_not_mistaken_for_it(name, egres
     [each for each in dead_rule_vectors(Engine.CALICO) if "effect" in each.fields["expect"]],
     ids=lambda vector: vector.id,
 )
-def test_effects_are_those_of_the_vector(vector):
+def test_effect_vectors(vector):
     effects = effects_of(vector.world, "a")
-    told = {"ingress": effects.ingress.value, "egress": effects.egress.value, "dns": effects.dns.value}
-    assert told == vector.fields["expect"]["effect"]
+    actual = {"ingress": effects.ingress.value, "egress": effects.egress.value, "dns": effects.dns.value}
+    assert actual == vector.fields["expect"]["effect"]
 
 
-def test_a_direction_that_no_policy_speaks_of_is_unchanged():
+def test_direction_without_policy_is_unchanged():
     policy = Policy("us-east-1", PolicyKind.GLOBAL_NETWORK_POLICY, "p", ({"selector": 'app == "cockroachdb"'},))
     effects = read_sample(policy).effects
     assert (effects.ingress, effects.egress) == (Effect.DENY_ALL, Effect.UNCHANGED)
     assert effects.dns is DnsEffect.OPEN
 
 
-def test_a_tier_that_passes_at_its_end_denies_nothing():
+def test_pass_tier_is_not_deny_all():
     world = next(iter(dead_rule_vectors(Engine.CALICO))).world
     policy = Policy("a", PolicyKind.GLOBAL_NETWORK_POLICY, "p", ({"selector": "all()", "tier": "soft"},))
     soft = replace(world, policies=(policy,), tiers=(Tier("a", "soft", 1, "Pass"),))
     assert effects_of(soft, "a").ingress is Effect.RESTRICTED
 
 
-def test_without_a_dns_server_nothing_is_said_of_dns():
+def test_dns_is_unknown_without_dns_server():
     assert effects_of(World(Engine.CALICO, (), (SAMPLE,)), SAMPLE_REGION).dns is DnsEffect.UNKNOWN

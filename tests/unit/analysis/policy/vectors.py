@@ -1,7 +1,4 @@
-"""The vectors of `vectors.yaml` as worlds, flows and what is expected of them.
-
-A vector that is not `sure` never becomes a test: the sources contradict each other there.
-"""
+"""Load the test vectors in `vectors.yaml`. Vectors with `sure: false` are skipped because their sources disagree."""
 
 from __future__ import annotations
 
@@ -35,7 +32,7 @@ _DEFAULT_CLUSTERS = ("a",)
 
 @dataclass(frozen=True)
 class FlowVector:
-    """A flow in a world: whether it gets through, and what decides at each end."""
+    """A flow with its expected verdict and its expected egress and ingress deciders."""
 
     id: str
     world: World
@@ -48,7 +45,7 @@ class FlowVector:
 
 @dataclass(frozen=True)
 class Raw:
-    """A vector of another sort: the world it speaks of, and the rest of it as it stands in the file."""
+    """A dead rule or policy set vector with its unparsed fields."""
 
     id: str
     world: World
@@ -90,12 +87,12 @@ def flow_vectors(engine: Engine) -> Iterator[FlowVector]:
 
 
 def dead_rule_vectors(engine: Engine) -> Iterator[Raw]:
-    """`fields["expect"]` has `selected` (endpoints), `dead` (rule, reason, by) and perhaps `effect`."""
+    """Yield vectors whose `expect` has `selected` (endpoints), `dead` (rule, reason, by) and optionally `effect`."""
     return _raw("dead_rule_vectors", engine)
 
 
 def set_vectors(engine: Engine) -> Iterator[Raw]:
-    """`fields["expect"]` has `exact_between_regions`, `open` and three verdicts in words."""
+    """Yield vectors whose `expect` has `exact_between_regions`, `open` and three allow or deny verdicts."""
     return _raw("set_vectors", engine)
 
 
@@ -108,7 +105,7 @@ def relation_vectors() -> list[dict[str, Any]]:
 
 
 def library_policy(name: str) -> Policy:
-    """A policy of the file's library, in its (first) cluster."""
+    """Return a policy from the `library` section, in its first cluster."""
     return next(_policies(name))
 
 
@@ -119,7 +116,7 @@ def _raw(section: str, engine: Engine) -> Iterator[Raw]:
 
 
 def world_of(group: Mapping[str, Any]) -> World:
-    """The file's fixture with the policies and options of a vector or a group of them."""
+    """Combine the `fixture` section with the policies and options of a vector or group."""
     fixture = document()["fixture"]
     options: Mapping[str, Any] = group.get("options", {})
     endpoints = tuple(_endpoint(each) for each in fixture["endpoints"])

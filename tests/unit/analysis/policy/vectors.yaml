@@ -1,4 +1,4 @@
-# Vectors for the readers of network policy: what is decided, and by which rule. One vector or one policy per line.
+# Test vectors for the policy evaluators: the expected decision and the deciding rule. One vector or policy per line.
 meta:
   format: 1
   what: vectors for every engine; `facts` group those that rest on one behaviour of the product

@@ -1,7 +1,4 @@
-"""Calico's semantics against a second, naive reading of it: no index, no cache, one function per question.
-
-It knows the fields that the generated policies use, and works on plain values from beginning to end.
-"""
+"""Differential tests of the Calico evaluator against a naive reference that supports only the generated fields."""
 
 from __future__ import annotations
 
@@ -57,7 +54,7 @@ ENDPOINTS = (
 SETS = (NetworkSet("a", "offices", ("192.0.2.0/24", "10.1.0.0/16"), {"p": "1"}),)
 TIERS = tuple(each for cluster in "ab" for each in (Tier(cluster, "early", 10), Tier(cluster, "soft", 20, "Pass")))
 
-# The selectors, each with what it means, written down by hand.
+# Hand-written predicates keep the reference independent of the parser.
 SELECTORS: dict[str, Any] = {
     "all()": lambda labels: True,
     'p == "1"': lambda labels: labels.get("p") == "1",
@@ -73,13 +70,13 @@ TEAMS: dict[str, Any] = {
 }
 
 
-def labels_of(thing: Endpoint | NetworkSet) -> dict[str, str]:
-    labels = dict(thing.labels)
-    if isinstance(thing, Endpoint):
-        labels["projectcalico.org/namespace"] = thing.namespace
-        labels["pcns.team"] = NAMESPACES[thing.cluster, thing.namespace]["team"]
-        if thing.service_account:
-            labels["projectcalico.org/serviceaccount"] = thing.service_account
+def labels_of(resource: Endpoint | NetworkSet) -> dict[str, str]:
+    labels = dict(resource.labels)
+    if isinstance(resource, Endpoint):
+        labels["projectcalico.org/namespace"] = resource.namespace
+        labels["pcns.team"] = NAMESPACES[resource.cluster, resource.namespace]["team"]
+        if resource.service_account:
+            labels["projectcalico.org/serviceaccount"] = resource.service_account
     return labels
 
 
@@ -92,46 +89,46 @@ def who_has(address: IPv4Address, cluster: str, federated: bool) -> list[Endpoin
     return [*pods, *(each for each in SETS if cluster == "a" and any(address in ip_network(net) for net in each.nets))]
 
 
-def side_holds(side: dict, address: IPv4Address, port: int, protocol: str, policy: Policy, federated: bool) -> bool:
-    everybody = who_has(address, policy.cluster, federated)
-    names_peers = {"selector", "notSelector", "serviceAccounts"} & side.keys()
-    only_negated = set(side) & {"selector", "namespaceSelector", "serviceAccounts"} == set() and not policy.namespace
+def side_holds(entity: dict, address: IPv4Address, port: int, protocol: str, policy: Policy, federated: bool) -> bool:
+    resources = who_has(address, policy.cluster, federated)
+    has_selectors = {"selector", "notSelector", "serviceAccounts"} & entity.keys()
+    only_negated = set(entity) & {"selector", "namespaceSelector", "serviceAccounts"} == set() and not policy.namespace
 
-    def meant(thing: Endpoint | NetworkSet) -> bool:
-        labels = labels_of(thing)
-        if "selector" in side and not SELECTORS[side["selector"]](labels):
+    def is_selected(resource: Endpoint | NetworkSet) -> bool:
+        labels = labels_of(resource)
+        if "selector" in entity and not SELECTORS[entity["selector"]](labels):
             return False
-        names = side.get("serviceAccounts", {}).get("names")
+        names = entity.get("serviceAccounts", {}).get("names")
         if names and labels.get("projectcalico.org/serviceaccount") not in names:
             return False
-        if "namespaceSelector" in side:
-            if not TEAMS[side["namespaceSelector"]](labels):
+        if "namespaceSelector" in entity:
+            if not TEAMS[entity["namespaceSelector"]](labels):
                 return False
-        elif names_peers and policy.namespace and labels.get("projectcalico.org/namespace") != policy.namespace:
+        elif has_selectors and policy.namespace and labels.get("projectcalico.org/namespace") != policy.namespace:
             return False
-        return not ("notSelector" in side and SELECTORS[side["notSelector"]](labels))
+        return not ("notSelector" in entity and SELECTORS[entity["notSelector"]](labels))
 
-    if "notSelector" in side and only_negated:
-        if any(SELECTORS[side["notSelector"]](labels_of(thing)) for thing in everybody):
+    if "notSelector" in entity and only_negated:
+        if any(SELECTORS[entity["notSelector"]](labels_of(resource)) for resource in resources):
             return False
-    elif names_peers or "namespaceSelector" in side:
-        everybody = [thing for thing in everybody if meant(thing)]
-        if not everybody:
+    elif has_selectors or "namespaceSelector" in entity:
+        resources = [resource for resource in resources if is_selected(resource)]
+        if not resources:
             return False
-    if "nets" in side and not any(address in ip_network(net) for net in side["nets"]):
+    if "nets" in entity and not any(address in ip_network(net) for net in entity["nets"]):
         return False
-    if any(address in ip_network(net) for net in side.get("notNets", [])):
+    if any(address in ip_network(net) for net in entity.get("notNets", [])):
         return False
-    if "ports" not in side:
+    if "ports" not in entity:
         return True
-    return any(port_is(each, port, protocol, everybody) for each in side["ports"])
+    return any(port_is(each, port, protocol, resources) for each in entity["ports"])
 
 
-def port_is(wanted: int | str, port: int, protocol: str, everybody: list) -> bool:
-    if wanted == "web":
-        pods = [thing for thing in everybody if isinstance(thing, Endpoint)]
+def port_is(entry: int | str, port: int, protocol: str, resources: list) -> bool:
+    if entry == "web":
+        pods = [resource for resource in resources if isinstance(resource, Endpoint)]
         return any(("web", Protocol(protocol), port) in pod.ports for pod in pods)
-    low, _, high = str(wanted).partition(":")
+    low, _, high = str(entry).partition(":")
     return protocol != "ICMP" and int(low) <= port <= int(high or low)
 
 
@@ -151,7 +148,7 @@ def naive(world: World, flow: Flow, direction: str) -> tuple[bool, str]:
         return True, "not-policed"
     orders = {"early": 10, "soft": 20, "default": 1_000_000}
     for tier in sorted(orders, key=orders.__getitem__):
-        acting = []
+        applicable = []
         for policy in world.policies:
             spec = policy.specs[0]
             types = [each.lower() for each in spec["types"]]
@@ -162,23 +159,23 @@ def naive(world: World, flow: Flow, direction: str) -> tuple[bool, str]:
                 and policy.namespace in ("", pod.namespace)
                 and SELECTORS[spec["selector"]](labels_of(pod))
             ):
-                acting.append(policy)
-        if not acting:
+                applicable.append(policy)
+        if not applicable:
             continue
-        acting.sort(key=lambda policy: (policy.specs[0].get("order", float("inf")), policy.name))
-        fate = None
-        for policy in acting:
+        applicable.sort(key=lambda policy: (policy.specs[0].get("order", float("inf")), policy.name))
+        match = None
+        for policy in applicable:
             for number, rule in enumerate(policy.specs[0].get(direction, [])):
                 if (
-                    fate is None
+                    match is None
                     and rule["action"] != "Log"
                     and rule_holds(rule, flow, policy, world.options.federation)
                 ):
-                    fate = rule["action"], f"{policy.path}/{direction}/{number}"
-        if fate is None and tier != "soft":
+                    match = rule["action"], f"{policy.path}/{direction}/{number}"
+        if match is None and tier != "soft":
             return False, f"tier/{tier}/end"
-        if fate is not None and fate[0] != "Pass":
-            return fate[0] == "Allow", fate[1]
+        if match is not None and match[0] != "Pass":
+            return match[0] == "Allow", match[1]
     return True, f"profile/kns.{pod.namespace}"
 
 
@@ -255,17 +252,17 @@ FLOWS = [
 
 @settings(max_examples=40, deadline=None)
 @given(worlds())
-def test_both_readings_decide_every_flow_alike(world):
+def test_engine_agrees_with_reference(world):
     engine = CalicoEngine(world)
     for flow in FLOWS:
         for direction in Direction:
-            end = engine.end(flow, direction)
-            assert (end.allowed, end.decider) == naive(world, flow, direction.value)
+            decision = engine.end(flow, direction)
+            assert (decision.allowed, decision.decider) == naive(world, flow, direction.value)
 
 
 @settings(max_examples=40, deadline=None)
 @given(worlds())
-def test_a_rule_that_is_called_dead_decides_no_flow(world):
+def test_dead_rules_decide_no_flow(world):
     dead = {(each.cluster, each.rule) for each in dead_rules_of_calico(world)}
     for flow in FLOWS:
         for direction, cluster in (("egress", flow.source.cluster), ("ingress", flow.target.cluster)):

@@ -1,4 +1,4 @@
-"""Rules of Calico that decide nothing are found, with the reason that a reader needs."""
+"""Detection and explanation of dead Calico rules."""
 
 from __future__ import annotations
 
@@ -47,24 +47,24 @@ def gnp(name: str, **spec) -> Policy:
     return Policy("a", PolicyKind.GLOBAL_NETWORK_POLICY, name, ({"selector": 'app == "one"'} | spec,))
 
 
-def found(*policies: Policy, inhabited: bool = True, **fields) -> dict[str, DeadRule]:
-    world = World(Engine.CALICO, PODS if inhabited else (), policies, namespaces={("a", "db"): {}}, **fields)
+def found(*policies: Policy, with_pods: bool = True, **fields) -> dict[str, DeadRule]:
+    world = World(Engine.CALICO, PODS if with_pods else (), policies, namespaces={("a", "db"): {}}, **fields)
     return {dead.rule: dead for dead in dead_rules_of_calico(world)}
 
 
 def selected(world: World) -> Iterator[str]:
-    """The pods that any policy selects."""
+    """Yield the names of the pods that any policy selects."""
     engine = CalicoEngine(world)
     for cluster in clusters(world):
         view = engine.view(cluster)
         for tier in view.tiers:
             for policy in tier.policies:
-                known = (view.known[number] for number in numbers_of(view.selected(policy)))
-                yield from (each.name for each in known if isinstance(each, Endpoint))
+                resources = (view.known[number] for number in numbers_of(view.selected(policy)))
+                yield from (each.name for each in resources if isinstance(each, Endpoint))
 
 
 @pytest.mark.parametrize("vector", list(dead_rule_vectors(Engine.CALICO)), ids=lambda vector: vector.id)
-def test_dead_rules_are_those_of_the_vector(vector):
+def test_dead_rule_vectors(vector):
     expected = vector.fields["expect"]
     dead = dead_rules_of_calico(vector.world)
     assert [(each.rule, each.reason, each.by) for each in dead] == [
@@ -74,7 +74,7 @@ def test_dead_rules_are_those_of_the_vector(vector):
     assert set(selected(vector.world)) == set(expected["selected"])
 
 
-def test_two_rules_together_cast_a_shadow_that_neither_casts_alone():
+def test_shadowed_by_union_of_two_rules():
     low, high = ({"protocol": "TCP", "destination": {"ports": [ports]}} for ports in ("1:1000", "1001:65535"))
     between = {"protocol": "TCP", "destination": {"ports": ["900:1100"]}, "source": {"nets": ["10.0.0.0/8"]}}
     dead = found(
@@ -83,7 +83,7 @@ def test_two_rules_together_cast_a_shadow_that_neither_casts_alone():
     assert dead["gnp/p/ingress/2"].by == "gnp/p/ingress/0, gnp/p/ingress/1"
 
 
-def test_selectors_cover_each_other_by_what_they_mean():
+def test_shadowed_by_wider_selector():
     wide = {"action": "Allow", "source": {"selector": 'zone in {"east", "west"}'}}
     narrow = {"action": "Deny", "source": {"selector": 'zone == "west" && app == "far"'}}
     federated = EngineOptions(federation=True)
@@ -91,14 +91,14 @@ def test_selectors_cover_each_other_by_what_they_mean():
     assert not found(gnp("p", ingress=[narrow, wide]), options=federated)
 
 
-def test_without_an_inventory_shadows_are_told_and_nobody_is_missed():
+def test_reports_only_shadowing_without_inventory():
     everything = gnp("everything", order=1, selector="all()", ingress=[{"action": "Deny"}])
     later = gnp("later", order=2, ingress=[{"action": "Allow", "source": {"selector": 'app == "ghost"'}}])
-    assert found(everything, later, inhabited=False)["gnp/later/ingress/0"].by == "gnp/everything/ingress/0"
-    assert not found(later, inhabited=False)
+    assert found(everything, later, with_pods=False)["gnp/later/ingress/0"].by == "gnp/everything/ingress/0"
+    assert not found(later, with_pods=False)
 
 
-def test_what_a_pass_matches_goes_on_in_the_next_tier():
+def test_passed_packets_reach_next_tier():
     passing = {"action": "Pass", "source": {"selector": 'zone == "east"'}}
     first = gnp("sec.p", tier="sec", ingress=[passing])
     east, west = ({"action": "Allow", "source": {"selector": f'zone == "{zone}"'}} for zone in ("east", "west"))
@@ -108,7 +108,7 @@ def test_what_a_pass_matches_goes_on_in_the_next_tier():
     assert {rule: each.by for rule, each in dead.items()} == {"gnp/p/ingress/1": "tier/sec/end"}
 
 
-def test_a_rule_shadowed_on_some_of_its_endpoints_only_lives():
+def test_rule_shadowed_on_some_endpoints_is_not_dead():
     first = gnp("first", order=1, ingress=[{"action": "Allow"}])
     both = gnp("both", order=2, selector="has(app)", ingress=[{"action": "Deny"}])
     assert not found(first, both)
@@ -129,20 +129,20 @@ def test_a_rule_shadowed_on_some_of_its_endpoints_only_lives():
     ],
     ids=str,
 )
-def test_a_rule_that_leaves_something_casts_no_shadow(first):
+def test_partial_match_does_not_shadow(first):
     dead = found(gnp("p", ingress=[{"action": "Allow"} | first, {"action": "Deny"}]))
     assert "gnp/p/ingress/1" not in dead
 
 
-def test_a_policy_that_selects_nobody_is_told_once_and_why():
+def test_reports_policy_without_endpoints_once():
     dead = found(gnp("p", selector='geography == "us-east-1"', ingress=[{"action": "Allow"}, {"action": "Deny"}]))
     assert dead["gnp/p"].reason == "selects-no-endpoints"
-    assert dead["gnp/p"].explanation.endswith("nobody has the label geography")
-    [abroad] = found(gnp("p", selector='app == "far"', ingress=[{"action": "Allow"}])).values()
-    assert "its own cluster alone" in abroad.explanation
+    assert dead["gnp/p"].explanation.endswith("no endpoint has the label geography")
+    [remote] = found(gnp("p", selector='app == "far"', ingress=[{"action": "Allow"}])).values()
+    assert "only to the local cluster" in remote.explanation
 
 
-def test_a_peer_of_another_cluster_needs_federation():
+def test_remote_peer_requires_federation():
     policy = gnp("p", ingress=[{"action": "Allow", "source": {"selector": 'zone == "west"'}}])
     dead = found(policy)["gnp/p/ingress/0"]
     assert dead.reason == "no-matching-peers"
@@ -154,7 +154,7 @@ def test_a_peer_of_another_cluster_needs_federation():
     ("policy", "rule", "reason"),
     [
         (gnp("p", selector='a == "1" && a == "2"', ingress=[{"action": "Allow"}]), "gnp/p", "unsatisfiable-selector"),
-        (gnp("p", selector='a = "1"', ingress=[{"action": "Allow"}]), "gnp/p", "refused"),
+        (gnp("p", selector='a = "1"', ingress=[{"action": "Allow"}]), "gnp/p", "invalid"),
         (gnp("p", types=["Egress"], ingress=[{"action": "Allow"}]), "gnp/p/ingress/0", "direction-not-in-types"),
         (
             gnp("p", ingress=[{"action": "Allow", "ipVersion": 4, "source": {"nets": ["2001:db8::/32"]}}]),
@@ -182,7 +182,7 @@ def test_reasons(policy, rule, reason):
     assert found(policy)[rule].reason == reason
 
 
-def test_a_rule_of_kubernetes_is_dead_when_all_that_it_becomes_is():
+def test_kubernetes_rule_is_dead_only_if_all_expansions_are():
     peers = [{"podSelector": {"matchLabels": {"app": app}}} for app in ("two", "ghost")]
     spec = {"podSelector": {}, "ingress": [{"from": peers}, {"from": peers[1:]}]}
     policy = Policy("a", PolicyKind.KUBERNETES_NETWORK_POLICY, "k", (spec,), "db")

@@ -1,4 +1,4 @@
-"""Calico decides flows as its documentation and its data plane say, vector by vector."""
+"""Flow evaluation under Calico."""
 
 from __future__ import annotations
 
@@ -46,27 +46,27 @@ def ingress(world: World, port: int = 80, protocol: Protocol = Protocol.TCP, **f
 
 
 @pytest.mark.parametrize("vector", list(flow_vectors(Engine.CALICO)), ids=lambda vector: vector.id)
-def test_a_flow_meets_what_its_vector_says(vector):
+def test_flow_vectors(vector):
     engine = CalicoEngine(vector.world)
     egress, ingress = (engine.end(vector.flow, each) for each in (Direction.EGRESS, Direction.INGRESS))
     assert (egress.decider, ingress.decider) == (vector.egress, vector.ingress)
     assert (egress.allowed and ingress.allowed) is vector.allowed
 
 
-def test_a_tier_without_an_object_comes_last_and_drops():
-    lost = gnp("lost", tier="nowhere", selector="all()", ingress=[{"action": "Allow", "protocol": "UDP"}])
-    ruled = gnp("ruled", selector="all()", ingress=[{"action": "Pass"}])
-    assert ingress(world(lost, ruled)) == EndDecision(False, "tier/nowhere/end")
+def test_undefined_tier_comes_last_and_denies():
+    orphan = gnp("orphan", tier="undefined", selector="all()", ingress=[{"action": "Allow", "protocol": "UDP"}])
+    passing = gnp("passing", selector="all()", ingress=[{"action": "Pass"}])
+    assert ingress(world(orphan, passing)) == EndDecision(False, "tier/undefined/end")
 
 
-def test_a_tier_that_passes_at_its_end_leaves_the_flow_to_the_next():
+def test_tier_default_action_pass():
     early = gnp("soft.early", tier="soft", selector="all()", ingress=[{"action": "Allow", "protocol": "UDP"}])
     tier = Tier("a", "soft", 10, "Pass")
     assert ingress(world(early, tiers=(tier,))).decider == "profile/kns.db"
     assert not ingress(world(early, tiers=(replace(tier, default_action="Deny"),))).allowed
 
 
-def test_a_policy_that_the_api_would_refuse_decides_nothing_and_is_named():
+def test_invalid_policy_is_reported_and_not_enforced():
     broken = gnp("broken", selector='app = "server"', ingress=[{"action": "Deny"}])
     view = CalicoEngine(world(broken)).view("a")
     [(policy, reason)] = view.refused
@@ -81,25 +81,25 @@ def test_a_policy_that_the_api_would_refuse_decides_nothing_and_is_named():
         {"action": "allow"},
         {"action": "Allow", "protocol": "tcp"},
         {"action": "Allow", "source": {"nets": ["10.0.0.0/33"]}},
-        {"action": "Allow", "source": "everybody"},
+        {"action": "Allow", "source": "any"},
     ],
 )
-def test_a_rule_of_any_shape_is_refused_rather_than_believed(rule):
+def test_rejects_malformed_rule(rule):
     [(_, reason)] = CalicoEngine(world(gnp("odd", ingress=[rule]))).view("a").refused
     assert reason
 
 
-def test_a_negated_net_that_covers_everything_switches_its_rule_off():
-    denies = {"action": "Deny", "source": {"notNets": ["0.0.0.0/0"]}}
-    assert ingress(world(gnp("odd", ingress=[denies, {"action": "Allow"}]))).decider == "gnp/odd/ingress/1"
+def test_catch_all_not_nets_disables_rule():
+    deny_rule = {"action": "Deny", "source": {"notNets": ["0.0.0.0/0"]}}
+    assert ingress(world(gnp("odd", ingress=[deny_rule, {"action": "Allow"}]))).decider == "gnp/odd/ingress/1"
 
 
-def test_a_rule_about_http_allows_at_layer_4_only():
+def test_http_rule_allows_at_layer_4_only():
     rule = {"action": "Allow", "http": {"methods": ["GET"]}}
     assert ingress(world(gnp("web", ingress=[rule]))) == EndDecision(True, "gnp/web/ingress/0", layer_7=True)
 
 
-def test_pods_do_not_send_vxlan():
+def test_denies_vxlan_from_pods():
     flow = Flow(CLIENT, SERVER, Protocol.UDP, 4789)
     assert not CalicoEngine(world()).end(flow, Direction.EGRESS).allowed
 
@@ -115,14 +115,14 @@ def test_pods_do_not_send_vxlan():
         ({"notProtocol": "TCP"}, 80, False),
     ],
 )
-def test_ports_and_protocols_of_rules(rule, port, allowed):
+def test_port_and_protocol_matching(rule, port, allowed):
     assert ingress(world(gnp("p", ingress=[{"action": "Allow"} | rule])), port).allowed is allowed
 
 
-def test_icmp_messages_are_told_apart_by_code_and_by_negation():
-    only = gnp("p", ingress=[{"action": "Allow", "protocol": "ICMP", "icmp": {"type": 3, "code": 4}}])
-    assert ingress(world(only), 0, Protocol.ICMP, icmp_type=3, icmp_code=4).allowed
-    assert not ingress(world(only), 0, Protocol.ICMP, icmp_type=3, icmp_code=1).allowed
-    but = gnp("p", ingress=[{"action": "Allow", "protocol": "ICMP", "notICMP": {"type": 8}}])
-    assert not ingress(world(but), 0, Protocol.ICMP).allowed
-    assert ingress(world(but), 0, Protocol.ICMP, icmp_type=0).allowed
+def test_icmp_code_and_negation():
+    exact = gnp("p", ingress=[{"action": "Allow", "protocol": "ICMP", "icmp": {"type": 3, "code": 4}}])
+    assert ingress(world(exact), 0, Protocol.ICMP, icmp_type=3, icmp_code=4).allowed
+    assert not ingress(world(exact), 0, Protocol.ICMP, icmp_type=3, icmp_code=1).allowed
+    negated = gnp("p", ingress=[{"action": "Allow", "protocol": "ICMP", "notICMP": {"type": 8}}])
+    assert not ingress(world(negated), 0, Protocol.ICMP).allowed
+    assert ingress(world(negated), 0, Protocol.ICMP, icmp_type=0).allowed

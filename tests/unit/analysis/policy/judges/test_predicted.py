@@ -262,7 +262,7 @@ class TestMatching:
         facts = edited(lambda spec: spec["egress"][2]["destination"].update(selector="app == 'cockroach'"))
         verdict = judge_matching(PLAN, facts)
         assert verdict.outcome is Outcome.VIOLATED
-        assert 'nobody has app == "cockroach"' in verdict.observed
+        assert 'no endpoint matches app == "cockroach"' in verdict.observed
         assert outcome(judge_satisfiable, facts) is Outcome.MET
 
     def test_unmatched_policy(self):
@@ -283,7 +283,7 @@ class TestMatching:
 
         verdict = judge_matching(AZURE.plan, cilium(misspell))
         assert verdict.outcome is Outcome.VIOLATED
-        assert any("no pod of its cluster has" in finding.observed for finding in verdict.findings)
+        assert any("no pod in the cluster matches" in finding.observed for finding in verdict.findings)
 
 
 def cilium(edit=lambda region, document: None, kind="CiliumClusterwideNetworkPolicy"):

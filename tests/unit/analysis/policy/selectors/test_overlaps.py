@@ -1,4 +1,4 @@
-"""Selectors that may select the same object are never taken for strangers, and few strangers are taken for such."""
+"""The selector overlap prefilter has no false negatives and excludes conflicting label values."""
 
 from __future__ import annotations
 
@@ -16,20 +16,20 @@ LABELS = st.dictionaries(st.sampled_from("ab"), st.sampled_from("xyz"))
 
 
 @given(st.lists(SELECTORS, min_size=1, max_size=6), SELECTORS, LABELS)
-def test_who_selects_the_same_object_is_near(texts: list[str], text: str, labels: dict[str, str]) -> None:
+def test_overlapping_selectors_are_candidates(texts: list[str], text: str, labels: dict[str, str]) -> None:
     selector, others = parse_selector(text), [parse_selector(each) for each in texts]
-    near = set(numbers_of(Overlaps([demands_of(each) for each in others]).near(demands_of(selector))))
+    candidates = set(numbers_of(Overlaps([demands_of(each) for each in others]).near(demands_of(selector))))
     if selector.matches(labels):
-        assert {number for number, each in enumerate(others) if each.matches(labels)} <= near
+        assert {number for number, each in enumerate(others) if each.matches(labels)} <= candidates
 
 
-def test_other_values_of_a_label_are_far() -> None:
+def test_excludes_conflicting_values() -> None:
     texts = ['app == "a"', 'app in {"b", "c"}', 'tier == "x"', 'app == "b" && tier == "x"', "all()"]
     overlaps = Overlaps([demands_of(parse_selector(each)) for each in texts])
     assert list(numbers_of(overlaps.near({"app": frozenset("a")}))) == [0, 2, 4]
     assert list(numbers_of(overlaps.near({"app": frozenset("b"), "tier": frozenset("y")}))) == [1, 4]
 
 
-def test_selectors_of_the_api_demand_likewise() -> None:
+def test_required_labels_of_kubernetes_selector() -> None:
     document = {"matchLabels": {"a": "x"}, "matchExpressions": [{"key": "b", "operator": "NotIn", "values": ["x"]}]}
     assert demands_of(read_selector(document)) == {"a": frozenset("x")}

@@ -1,4 +1,4 @@
-"""Calico's selectors mean what its documentation says."""
+"""Parsing and matching of Calico selectors."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ REFLECTOR = {"route-reflector": "true", "kubernetes.io/os": "linux", "zone": "us
 
 
 @pytest.mark.parametrize(
-    ("selector", "labels", "chosen"),
+    ("selector", "labels", "expected"),
     [
         ("", {}, True),
         ("all()", {}, True),
@@ -42,12 +42,12 @@ REFLECTOR = {"route-reflector": "true", "kubernetes.io/os": "linux", "zone": "us
         ("!!has(zone)", REFLECTOR, True),
     ],
 )
-def test_a_selector_chooses(selector, labels, chosen):
-    assert parse_selector(selector).matches(labels) is chosen
+def test_matching(selector, labels, expected):
+    assert parse_selector(selector).matches(labels) is expected
 
 
 @pytest.mark.parametrize("text", ["zone ==", "zone = 'a'", "zone 'a'", "(has(zone)", "has()", "&& has(a)", "zone == a"])
-def test_what_is_no_selector_is_refused_with_its_text(text):
+def test_syntax_error_quotes_selector(text):
     with pytest.raises(SelectorError) as caught:
         parse_selector(text)
     assert repr(text) in str(caught.value)
@@ -58,7 +58,7 @@ INVALID = [each for each in selector_vectors() if not each["valid"]]
 
 
 @pytest.mark.parametrize("vector", VALID, ids=lambda each: each["id"])
-def test_a_valid_selector_has_its_canonical_text_and_matches(vector):
+def test_valid_vectors(vector):
     selector = parse_selector(vector["selector"])
     assert selector.canonical == vector["canonical"]
     for case in vector["cases"]:
@@ -66,7 +66,7 @@ def test_a_valid_selector_has_its_canonical_text_and_matches(vector):
 
 
 @pytest.mark.parametrize("vector", INVALID, ids=lambda each: each["id"])
-def test_an_invalid_selector_is_refused(vector):
+def test_rejects_invalid_vectors(vector):
     with pytest.raises(SelectorError):
         parse_selector(vector["selector"])
 
@@ -76,12 +76,12 @@ def test_an_invalid_selector_is_refused(vector):
     [
         ('zone = "a"', 6, "=="),
         ("zone", 5, "not in"),
-        ('zone == "a" && ', 16, "a label's name"),
+        ('zone == "a" && ', 16, "a label key"),
         ('zone == "a"\n', 12, "&&"),
         ('zone in {"a"', 13, "}"),
     ],
 )
-def test_a_refusal_says_where_and_what_may_stand_there(text, column, expected):
+def test_syntax_error_has_column_and_expected_tokens(text, column, expected):
     with pytest.raises(SelectorError) as caught:
         parse_selector(text)
     assert caught.value.column == column
@@ -92,16 +92,16 @@ def test_a_refusal_says_where_and_what_may_stand_there(text, column, expected):
 @pytest.mark.parametrize(
     "text", [f'{"k" * 512} == "v"', "a\t==\t'x'", "a in{'x'}", "a contains'x'", "has( a )", "all( )"]
 )
-def test_odd_spellings_that_calico_reads(text):
+def test_accepts_syntax_edge_cases(text):
     parse_selector(text)
 
 
 @pytest.mark.parametrize("text", [f'{"k" * 513} == "v"', "has (a)", "all ()", "a == 'x' || b", "()", "a in {'x',,}"])
-def test_odd_spellings_that_calico_refuses(text):
+def test_rejects_syntax_edge_cases(text):
     with pytest.raises(SelectorError):
         parse_selector(text)
 
 
-def test_a_run_of_negations_is_one_or_none():
+def test_double_negation_cancels():
     assert parse_selector("!!!has(a)") == parse_selector("! ! !has(a)") == Not(parse_selector("has(a)"))
     assert parse_selector("!!has(a)") == parse_selector("has(a)")

@@ -1,4 +1,4 @@
-"""What can match at all, decided exactly: against the vectors, and against a search through small texts."""
+"""Selector satisfiability, checked against test vectors and brute-force search."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ from tests.unit.analysis.policy.vectors import relation_vectors, selector_vector
 KEYS = ("a", "b")
 TEXTS = ("", "x", "y", "xy", "xx")
 LONGEST = 6
-"""Texts that two tests of at most two letters each, wanted or not, can ask for are not longer than that."""
+"""Exclusive bound on the length of the label values that the brute-force search tries."""
 
 
 @pytest.mark.parametrize("vector", [v for v in selector_vectors() if v["valid"]], ids=lambda vector: vector["id"])
-def test_selectors_that_can_match_are_told_from_those_that_cannot(vector):
+def test_satisfiability_vectors(vector):
     assert satisfiable(parse_selector(vector["selector"])) is vector["satisfiable"]
 
 
@@ -46,15 +46,15 @@ def implies(first: Selector, second: Selector) -> bool:
 
 
 @pytest.mark.parametrize("vector", relation_vectors(), ids=lambda vector: vector["id"])
-def test_relations_of_selectors(vector):
+def test_implication_vectors(vector):
     left, right = parse_selector(vector["left"]), parse_selector(vector["right"])
-    there, back = implies(left, right), implies(right, left)
-    assert there is vector["left_implies_right"]
-    assert (there and back) is vector["equivalent"]
+    forward, backward = implies(left, right), implies(right, left)
+    assert forward is vector["left_implies_right"]
+    assert (forward and backward) is vector["equivalent"]
 
 
 @pytest.mark.parametrize(
-    ("text", "possible"),
+    ("text", "expected"),
     [
         ('a starts with "ab" && a ends with "bc" && a != "abc"', True),
         ('a starts with "ab" && a ends with "bc" && !(a contains "c")', False),
@@ -65,19 +65,19 @@ def test_relations_of_selectors(vector):
         ('a contains "" && !has(a)', False),
     ],
 )
-def test_conflicts_between_parts_of_a_text(text, possible):
-    assert satisfiable(parse_selector(text)) is possible
+def test_substring_constraints(text, expected):
+    assert satisfiable(parse_selector(text)) is expected
 
 
-def test_beyond_its_limits_it_is_undecided():
-    """Every pair of labels forbids what another pair allows: as many ways through as 2 to the power of 14."""
+def test_undecided_beyond_branch_limit():
+    """Fourteen independent clauses precede the contradiction, which makes 2**14 branches."""
     clauses = [f'(k{i} == "x" || k{i} starts with "y")' for i in range(14)]
-    never = '(a == "1" || b == "1") && (a == "2" || b == "2") && (a == "3" || b == "3")'
-    assert satisfiable(parse_selector(" && ".join([*clauses, never]))) is None
+    contradiction = '(a == "1" || b == "1") && (a == "2" || b == "2") && (a == "3" || b == "3")'
+    assert satisfiable(parse_selector(" && ".join([*clauses, contradiction]))) is None
 
 
 @pytest.mark.parametrize(
-    ("text", "possible"),
+    ("text", "expected"),
     [
         ('projectcalico.org/orchestrator == "k8s" && !has(projectcalico.org/namespace)', False),
         ('projectcalico.org/namespace == "web" && pcns.projectcalico.org/name == "db"', False),
@@ -88,16 +88,16 @@ def test_beyond_its_limits_it_is_undecided():
         ('!has(projectcalico.org/namespace) && zone == "corp"', True),
     ],
 )
-def test_the_labels_that_calico_gives_can_rule_a_selector_out(text, possible):
+def test_conflicts_with_implicit_labels(text, expected):
     selector = parse_selector(text)
     assert satisfiable(selector) is True
-    assert satisfiable_by_objects(selector) is possible
+    assert satisfiable_by_objects(selector) is expected
 
 
-def test_a_policy_selects_no_network_set():
-    of_a_set = parse_selector("has(projectcalico.org/namespace) && !has(projectcalico.org/orchestrator)")
-    assert satisfiable_by_objects(of_a_set) is True
-    assert satisfiable_by_subjects(of_a_set) is False
+def test_policy_cannot_select_network_set():
+    selector = parse_selector("has(projectcalico.org/namespace) && !has(projectcalico.org/orchestrator)")
+    assert satisfiable_by_objects(selector) is True
+    assert satisfiable_by_subjects(selector) is False
 
 
 keys = st.sampled_from(KEYS)
@@ -131,14 +131,14 @@ def found_by_search(selector: Selector) -> bool:
 
 @settings(max_examples=150, deadline=None)
 @given(selectors)
-def test_it_agrees_with_a_search_through_all_small_texts(selector):
+def test_agrees_with_brute_force(selector):
     assert satisfiable(selector) is found_by_search(selector)
 
 
 @settings(max_examples=200, deadline=None)
 @given(selectors)
-def test_the_canonical_text_means_the_same(selector):
-    again = parse_selector(selector.canonical)
-    assert implies(selector, again) is implies(again, selector) is True
+def test_canonical_form_round_trips(selector):
+    reparsed = parse_selector(selector.canonical)
+    assert implies(selector, reparsed) is implies(reparsed, selector) is True
     labels = [{}, {"a": ""}, {"a": "x"}, {"a": "xy", "b": "y"}, {"b": "xx"}]
-    assert [selector.matches(each) for each in labels] == [again.matches(each) for each in labels]
+    assert [selector.matches(each) for each in labels] == [reparsed.matches(each) for each in labels]
